@@ -12,7 +12,7 @@ use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
 use sluice_kafka::member::{AssignmentStatus, GroupMember, MemberSettings, REQUEST_TIMEOUT};
 use sluice_kafka::{Kafka, KafkaCredentials};
 use sluice_runtime::{Admission, Budget, Count, Reservation, ResponseBudget};
-use sluice_types::{AssignmentMode, Clock, Offset, Offsets, PartitionMap};
+use sluice_types::{AssignmentMode, Clock, Epoch, Offset, Offsets, PartitionMap};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -120,15 +120,19 @@ impl SessionActor {
             .as_ref()
             .map(|handover| handover.idle_time);
         let wake = Arc::new(Notify::new());
+        let mut member = GroupMember::new(
+            settings,
+            &spec.topics,
+            metadata.clone(),
+            env.kafka.blocking.clone(),
+            node_kafka,
+            span.clone(),
+        );
+        if claim.epoch != Epoch::FIRST {
+            member.state.note_earlier_owner();
+        }
         Self {
-            member: GroupMember::new(
-                settings,
-                &spec.topics,
-                metadata.clone(),
-                env.kafka.blocking.clone(),
-                node_kafka,
-                span.clone(),
-            ),
+            member,
             span,
             latest_delivery: Arc::new(LatestDelivery::new(wake.clone())),
             wake,

@@ -12,12 +12,15 @@
 
 use std::time::Duration;
 
+use futures::future::{OptionFuture, join};
 use sluice_kafka::member::{
-    CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, split_assigned,
+    CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, REQUEST_TIMEOUT,
+    split_assigned,
 };
 use sluice_kafka::{Cursor, Error};
+use sluice_runtime::Deadline;
 use sluice_types::{AssignmentMode, Offsets, Partitions};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::actor::SessionActor;
 use super::mailbox::SessionReply;
@@ -80,9 +83,16 @@ impl SessionActor {
         }
         self.member.state.apply_client_commit(&offsets);
         let partitions = offsets.partitions();
+        let log_ends = match commit.what {
+            Commit::Offsets(_) | Commit::Held(_) => {
+                Some(self.log_ends(&offsets, commit.reply.deadline))
+            }
+            _ => None,
+        };
         let committing = self.member.commit(offsets, commit.reply.deadline.instant());
         Some(Box::pin(async move {
-            let mut commit_result = committing.await;
+            let (mut commit_result, log_ends) =
+                join(committing, OptionFuture::from(log_ends)).await;
             then(move |actor, ctx| {
                 actor.rejoin_before_confirming(&mut commit_result);
                 actor.record_commit_result(CommitKind::Client, &commit_result);
@@ -90,6 +100,19 @@ impl SessionActor {
                     .member
                     .state
                     .acknowledge_committed(&commit_result.committed);
+                let mut received = commit_result.committed.clone();
+                if let Some(log_ends) = log_ends {
+                    // Nobody has delivered what is beyond the log, and the reset policy would apply there.
+                    received
+                        .retain(|at, offset| log_ends.get(at).is_some_and(|end| *offset <= *end));
+                }
+                if let Commit::Held(_) = commit.what {
+                    // The REST Proxy's API adds 1 to offsets. A client that has added 1 itself would
+                    // otherwise lose a record with each commit.
+                    let state = &actor.member.state;
+                    received.retain(|at, offset| !state.is_beyond_responses(at, *offset));
+                }
+                actor.skip_committed(received);
                 // A fatal error ends the whole session, in `poll_kafka`.
                 match commit.attempts.decide(&partitions, &commit_result, None) {
                     // Each attempt sends all offsets, so the last one has the whole response.
@@ -107,6 +130,55 @@ impl SessionActor {
                 }
             })
         }))
+    }
+
+    /// Returns the ends of the logs, as far as they are known. Asks Kafka only where an offset is ahead
+    /// of the position and no fetch has had a response, as right after a takeover.
+    fn log_ends(
+        &self,
+        offsets: &Offsets,
+        deadline: Deadline,
+    ) -> impl Future<Output = Offsets> + use<> {
+        let connection = self.member.connection.clone();
+        let blocking = self.env.kafka.blocking.clone();
+        let positions = self.member.state.positions();
+        let offsets = offsets.clone();
+        async move {
+            let mut ends = Offsets::new();
+            let Some(connection) = connection else {
+                return ends;
+            };
+            let mut unknown = Partitions::new();
+            for (at, offset) in offsets.iter() {
+                if let Some(end) = connection.consumer.cached_end(&at) {
+                    ends.insert(&at, end);
+                } else if positions.get(&at).is_some_and(|position| position < offset) {
+                    unknown.insert(at);
+                }
+            }
+            if unknown.is_empty() {
+                return ends;
+            }
+            let wait = REQUEST_TIMEOUT.min(deadline.remaining() / 2);
+            let lookup = blocking.run(move || connection.bounds(&unknown, wait));
+            if let Ok(Ok(Ok(bounds))) = timeout(wait, lookup).await {
+                ends.append(bounds.map(|_, log| log.end));
+            }
+            ends
+        }
+    }
+
+    /// Keeps records that the client has committed from coming again. The position is before them
+    /// after a takeover, a rebalance, or a response that seemed lost.
+    pub(super) fn skip_committed(&mut self, committed: Offsets) {
+        let mut partitions = self.member.state.partition_states().iter();
+        if partitions.any(|partition| {
+            committed.get(&partition.topic_partition) > Some(&partition.position())
+        }) {
+            self.discard_gathered();
+        }
+        let seek_to = self.member.state.skip_committed(&committed);
+        self.member.read_again(seek_to);
     }
 
     /// Returns the offsets to commit, and the requested partitions that the session does not hold.

@@ -33,7 +33,8 @@ impl SessionActor {
             let _ = reply.send(Ok(TransactionOutcome::Superseded));
             return None;
         }
-        state.apply_client_commit(&state.valid_positions(&cursor));
+        let mut received = state.valid_positions(&cursor);
+        state.apply_client_commit(&received);
         let write = move |commit| records.write_and_commit(node, commit, deadline);
         let running = self.member.transact(input, write, deadline);
         Some(Box::pin(async move {
@@ -41,6 +42,8 @@ impl SessionActor {
             then(move |actor, ctx| match result {
                 Ok(result) => {
                     actor.member.note_transaction(&result);
+                    received.retain(|at, end| result.committed.get(at) >= Some(end));
+                    actor.skip_committed(received);
                     let _ = reply.send(Ok(result.outcome));
                 }
                 Err(Error::Rebalancing) => {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::fault_proxy::Direction;
 use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
@@ -84,6 +85,34 @@ impl<'a> SeekSession<'a> {
         let (_, client) = self.cluster.entry_nodes().next_client();
         client.delete(&self.id).await.expect(204);
     }
+}
+
+#[tokio::test]
+async fn a_batch_that_is_committed_at_the_next_owner_does_not_come_again() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let session = SeekSession::subscribe(&cluster, kafka, 1, json!({})).await;
+    assert_eq!(session.read(30).await.last(), Some(&(0, 29)));
+    let lost = session.kill_owner().await;
+    let client = cluster.client((lost + 1) % 3);
+    let commit = async |offset: i64| {
+        let body = json!({"offsets": {&session.topic: {"0": offset}}});
+        client.commit(&session.id, body).await.expect(200);
+    };
+    // An offset beyond the log must not become the position.
+    commit(1_000).await;
+    assert_eq!(session.position(0).await, Some(0));
+    commit(10).await;
+    assert_eq!(session.read(1).await, [(0, 10)]);
+
+    commit(30).await;
+    let other_topic = unique("payments");
+    kafka.create_topic(&other_topic, 1).await.unwrap();
+    let path = format!("/api/consumers/{}/subscription", session.id);
+    let topics = json!({"topics": [session.topic, other_topic]});
+    client.call(Method::PUT, &path, topics).await.expect(200);
+    assert_eq!(session.read(1).await, [(0, 30)]);
+    session.delete().await;
 }
 
 #[tokio::test]

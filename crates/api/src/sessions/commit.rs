@@ -11,8 +11,9 @@ operation! {
     /// Commits offsets to the consumer group.
     ///
     /// Without a body, this commits everything that has been delivered to the client. As everywhere in
-    /// Kafka, a committed offset is that of the next record to read. A commit does not move the
-    /// position of the session.
+    /// Kafka, a committed offset is that of the next record to read. Records that you have received and
+    /// committed do not come again, unless you seek or send an older cursor. For that, a commit can
+    /// move the position forward after a failover or a rebalance. To skip records, seek.
     ///
     /// Partitions that the session no longer holds are not committed. If it holds none of them, the
     /// response is 409 `partition_not_assigned`.

@@ -289,6 +289,9 @@ impl Model {
         };
         self.member.state.apply_client_commit(&offsets);
         self.member.state.set_committed(&offsets);
+        self.discard_gathered();
+        let seek_to = self.member.state.skip_committed(&offsets);
+        self.member.read_again(seek_to);
         for (at, offset) in offsets.iter() {
             self.starts[number_of(&at)] = offset.get();
         }

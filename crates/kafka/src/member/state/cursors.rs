@@ -246,6 +246,20 @@ impl SubscriptionState {
         for partition in &mut self.partition_states {
             let topic_partition = &partition.topic_partition;
             let start_override = start_overrides.get(topic_partition);
+            // A commit of plain offsets does not show whether its records are from before the seek.
+            let starts_at_seek = match start_override {
+                Some(start) => {
+                    let is_seek = matches!(
+                        start.source,
+                        OverrideSource::Seek(_) | OverrideSource::Operator { .. }
+                    );
+                    is_seek && partition.read_start == start.offset
+                }
+                None => {
+                    was_recreated(&topic_partition.topic) && partition.read_start == Offset::ZERO
+                }
+            };
+            partition.is_resumed &= !starts_at_seek;
             partition.last_seek = match start_override.map(|start| start.source) {
                 Some(OverrideSource::Seek(seq) | OverrideSource::Operator { seq, .. }) => seq,
                 None if was_recreated(&topic_partition.topic) => match partition.last_seek {

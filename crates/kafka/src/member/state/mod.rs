@@ -41,6 +41,8 @@ pub struct SubscriptionState {
     partition_states: Vec<PartitionState>,
     last_index: usize,
     last_response_number: u64,
+    /// Whether the session may have delivered records, under this owner or an earlier one.
+    may_have_delivered: bool,
     in_flight: Option<InFlightResponse>,
     /// Whether the client sent a cursor when it last asked for more records.
     uses_cursors: bool,
@@ -66,10 +68,17 @@ impl SubscriptionState {
             partition_states: Vec::new(),
             last_index: 0,
             last_response_number: 0,
+            may_have_delivered: false,
             in_flight: None,
             uses_cursors: false,
             is_streamed: false,
         }
+    }
+
+    /// Notes that the session was open before, so that its client may commit records that this owner
+    /// has not delivered. Must precede the first assignment.
+    pub fn note_earlier_owner(&mut self) {
+        self.may_have_delivered = true;
     }
 
     /// Returns whether the partitions are assigned manually.
@@ -297,8 +306,9 @@ impl SubscriptionState {
         for (topic_partition, start) in starts.iter() {
             self.partition_states
                 .retain(|partition| partition.topic_partition != topic_partition);
-            self.partition_states
-                .push(PartitionState::new(topic_partition, *start, generation));
+            let mut partition = PartitionState::new(topic_partition, *start, generation);
+            partition.is_resumed = self.may_have_delivered;
+            self.partition_states.push(partition);
         }
         self.partition_states
             .sort_by(|a, b| a.topic_partition.cmp(&b.topic_partition));
@@ -348,6 +358,7 @@ impl SubscriptionState {
         for (topic_partition, offset) in targets.iter() {
             if let Some(partition) = self.restart_partition(&topic_partition, *offset) {
                 partition.last_seek = seq;
+                partition.forget_responses();
                 partition.delivered = Some(*offset);
                 // This start is in the registry and needs no commit.
                 partition.start_uncommitted = false;
@@ -396,6 +407,7 @@ impl SubscriptionState {
         for (topic_partition, _) in targets.iter() {
             if let Some(partition) = self.partition_state_mut(&topic_partition) {
                 partition.is_reset = true;
+                partition.forget_responses();
             }
         }
     }

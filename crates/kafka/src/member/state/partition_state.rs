@@ -25,6 +25,12 @@ pub struct PartitionState {
     /// The offset after the last response with records, without a gap that was found later. It is 0
     /// if there was none since reading last started.
     pub(super) last_response_end: Offset,
+    /// The highest end of a response since the partition was assigned, sought or reset; 0 if there
+    /// was none.
+    pub(super) highest_response_end: Offset,
+    /// Whether the client may have records from an earlier owner or assignment, which can be ahead of
+    /// all offsets here. A seek or a reset ends this.
+    pub(super) is_resumed: bool,
     /// The next offset that the Kafka consumer returns.
     pub(super) fetch_position: Offset,
     /// The last known position of a client that sends `after`: the start, or the last valid cursor.
@@ -70,6 +76,8 @@ impl PartitionState {
             position: start,
             returned_position: start,
             last_response_end: Offset::ZERO,
+            highest_response_end: Offset::ZERO,
+            is_resumed: false,
             fetch_position: start,
             client_position: start,
             read_start: start,
@@ -131,6 +139,12 @@ impl PartitionState {
         self.committed = None;
         self.out_of_range = None;
         self.gap = start..start;
+    }
+
+    /// Keeps a late commit of earlier responses from moving the position.
+    pub(super) fn forget_responses(&mut self) {
+        self.highest_response_end = Offset::ZERO;
+        self.is_resumed = false;
     }
 
     /// Marks the records before `end` as delivered.

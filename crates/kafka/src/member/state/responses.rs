@@ -25,6 +25,7 @@ impl SubscriptionState {
     /// refers.
     pub fn begin_delivery(&mut self) -> u64 {
         self.last_response_number += 1;
+        self.may_have_delivered = true;
         self.forget_response_records();
         let positions = self
             .partition_states
@@ -32,6 +33,9 @@ impl SubscriptionState {
             .filter(|partition| partition.returned_position != partition.position)
             .map(|partition| {
                 partition.last_response_end = partition.returned_position;
+                partition.highest_response_end = partition
+                    .highest_response_end
+                    .max(partition.returned_position);
                 (
                     partition.topic_partition.clone(),
                     partition.returned_position,
@@ -118,6 +122,42 @@ impl SubscriptionState {
         }
     }
 
+    /// Returns whether `offset` is beyond the responses of this assignment, and there were some.
+    pub fn is_beyond_responses(&self, at: &TopicPartition, offset: Offset) -> bool {
+        self.partition_state(at).is_some_and(|partition| {
+            let end = partition.highest_response_end;
+            end != Offset::ZERO && offset > end
+        })
+    }
+
+    /// Continues after the records that the client has committed, if the session may have delivered
+    /// them. Returns the offsets to which the Kafka consumer must seek. A response that is being
+    /// built must be discarded first if an offset is ahead of its position.
+    pub fn skip_committed(&mut self, committed: &Offsets) -> Offsets {
+        let mut seek_to = Offsets::new();
+        for (at, &offset) in committed.iter() {
+            let Some(partition) = self.partition_state_mut(&at) else {
+                continue;
+            };
+            if !partition.may_have_delivered(offset) {
+                continue;
+            }
+            partition.client_position = partition.client_position.max(offset);
+            if partition.returned_position < offset {
+                partition.fetch_position = offset;
+                seek_to.insert(&at, offset);
+            }
+            if partition.position < offset {
+                partition.mark_delivered(offset);
+            }
+        }
+        // Its delivery acknowledgement would take the position back.
+        if let Some(response) = &mut self.in_flight {
+            response.positions.retain(|(at, _)| !seek_to.contains(at));
+        }
+        seek_to
+    }
+
     fn roll_back(&mut self, partitions: impl Iterator<Item = TopicPartition>) -> Offsets {
         let mut seek_to = Offsets::new();
         for topic_partition in partitions {
@@ -178,6 +218,12 @@ impl SubscriptionState {
 }
 
 impl PartitionState {
+    /// Returns whether the partition is being read, and the client may have its records up to `end`.
+    fn may_have_delivered(&self, end: Offset) -> bool {
+        let is_read = !self.start_uncommitted && !self.is_out_of_range();
+        is_read && (self.is_resumed || end <= self.offset_after_gap(self.highest_response_end))
+    }
+
     fn skip_gap(&mut self, start: Offset, end: Offset) {
         // A gap that has grown since it was found is still one gap.
         let is_extended = self.gap.end == start;

@@ -48,6 +48,84 @@ fn records_committed_from_a_response_in_flight_are_not_read_again() {
     check_position(&state, 15);
 }
 
+/// Creates a session that has just been taken over, at offset 10 of partition 0.
+fn taken_over() -> SubscriptionState {
+    let mut state = state();
+    state.note_earlier_owner();
+    state.assign(&offsets(&[(0, 10)]), 3, true);
+    state
+}
+
+#[test]
+fn a_commit_skips_the_records_of_an_earlier_owner_whatever_is_in_flight() {
+    for is_delivered in [true, false] {
+        let mut state = taken_over();
+        let number = response_up_to(&mut state, 12);
+        let committed = offsets(&[(0, 15)]);
+        assert_eq!(state.skip_committed(&committed), committed);
+        assert!(state.complete_delivery(number, is_delivered).is_empty());
+        assert_eq!(state.handover_positions(), committed);
+        assert_eq!(state.delivered_offsets(), committed);
+    }
+}
+
+#[test]
+fn a_commit_skips_records_that_would_come_again_under_the_same_owner() {
+    let setbacks: [fn(&mut SubscriptionState, u64); 3] = [
+        |state, response| drop(state.complete_delivery(response, false)),
+        |state, _| state.assign(&offsets(&[(0, 10)]), 4, true),
+        |state, _| {
+            state.begin_rewind();
+            state.finish_rewind(&offsets(&[(0, 10)]));
+        },
+    ];
+    for set_back in setbacks {
+        let mut state = state();
+        let response = response_up_to(&mut state, 15);
+        set_back(&mut state, response);
+        check_position(&state, 10);
+        let committed = offsets(&[(0, 15)]);
+        assert_eq!(state.skip_committed(&committed), committed);
+        check_position(&state, 15);
+    }
+}
+
+#[test]
+fn only_a_valid_cursor_goes_back_before_a_commit() {
+    let mut state = taken_over();
+    let outdated = state.delivered_cursor();
+    state.assign(&offsets(&[(0, 10)]), 4, true);
+    let valid = state.delivered_cursor();
+    state.skip_committed(&offsets(&[(0, 15)]));
+    state.resume_after(&outdated);
+    check_position(&state, 15);
+    state.resume_after(&valid);
+    check_position(&state, 10);
+}
+
+#[test]
+fn a_late_commit_does_not_move_the_position_after_a_seek() {
+    let mut state = taken_over();
+    response_up_to(&mut state, 15);
+    state.apply_seek(&offsets(&[(0, 2)]), SeekSeq::NONE.next());
+    assert!(state.skip_committed(&offsets(&[(0, 15)])).is_empty());
+    check_position(&state, 2);
+}
+
+#[test]
+fn a_late_commit_skips_nothing_if_the_next_owner_starts_at_a_seek_or_in_a_recreated_topic() {
+    let seq = SeekSeq::NONE.next();
+    let start = offsets(&[(0, 0)]);
+    let sought = crate::member::start_overrides_at(&start, OverrideSource::Seek(seq));
+    for overrides in [sought, PartitionMap::new()] {
+        let mut state = taken_over();
+        state.assign(&start, 3, true);
+        state.restore_seeks(&overrides, seq, |_| overrides.is_empty());
+        assert!(state.skip_committed(&offsets(&[(0, 5)])).is_empty());
+        check_position(&state, 0);
+    }
+}
+
 #[test]
 fn a_late_delivery_ack_changes_nothing() {
     let mut state = state();

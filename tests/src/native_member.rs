@@ -38,7 +38,16 @@ impl NativeMember {
         Self::join_with(kafka, group, topic, &[("group.protocol", "consumer")])
     }
 
-    fn join_with(kafka: &TestKafka, group: &str, topic: &str, settings: &[(&str, &str)]) -> Self {
+    /// Joins a group with these properties of librdkafka.
+    ///
+    /// # Panics
+    /// If librdkafka refuses one of them.
+    pub fn join_with(
+        kafka: &TestKafka,
+        group: &str,
+        topic: &str,
+        settings: &[(&str, &str)],
+    ) -> Self {
         let mut config = kafka.client_config();
         config
             .set("group.id", group)

@@ -17,7 +17,7 @@ use super::phase::SessionPhase;
 use crate::{EndReason, SessionEnd, SessionError};
 
 /// How often to check whether the Kafka consumer has replaced the previous owner's member.
-const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a session ends. This decides which offsets auto-commit commits last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! It is not a member of its group, so Kafka does not fence a previous owner. Instead, another node
 //! opens the session only after the lease has ended. The session checks the lease when a request
 //! arrives, before it commits, and before the first byte of a response is written. A subscribed
-//! session needs no lease.
+//! session needs a lease only to join as a new member.
 //!
 //! While this op runs, the session is still subscribed here, but the registry may already have the
 //! assignment and move the session as a manually assigned one. So no poll gets records meanwhile.
@@ -25,9 +25,10 @@ use sluice_types::{
     AssignmentMode, KafkaIdentity, OverrideSource, PartitionMap, Partitions, SeekSeq,
     StartOverride, TopicName,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::actor::{Environment, SessionActor};
+use super::ending::MEMBER_CHECK_INTERVAL;
 use super::mailbox::SessionReply;
 use super::ops::{OpFuture, OpSource, TimeoutAction, refuse, refuse_unrecorded, then};
 use super::rebalance::{assignment_source, connect, record_topic_ids};
@@ -79,24 +80,22 @@ impl SessionActor {
         let open_request = self.open_request.clone();
         let wake = self.wake.clone();
         let old = self.member.connection.clone();
-        let revision = match self.mode() {
-            // Clients see the revision as the generation, so it must not equal the group's last.
-            AssignmentMode::Subscribed => {
-                u32::try_from(self.member.state.last_generation()).unwrap_or(0) + 1
-            }
-            AssignmentMode::Assigned { revision, .. } => revision + 1,
-        };
-        let mode = AssignmentMode::Assigned {
-            partitions: partitions.clone(),
-            revision,
-        };
-        let source = assignment_source(&mode);
+        let next_revision = self.next_revision(deadline);
         let uncommitted = self.member.pending_auto_commit();
         let seek_seq = self.member.state.seek_seq();
         let mut metadata = self.member.metadata.clone();
         let finder = self.member.finder();
         let timeout_action = self.running_op.timeout_action_cell();
         Box::pin(async move {
+            let revision = match next_revision.await {
+                Ok(revision) => revision,
+                Err(error) => return refuse(reply, error),
+            };
+            let mode = AssignmentMode::Assigned {
+                partitions: partitions.clone(),
+                revision,
+            };
+            let source = assignment_source(&mode);
             let preparing = async {
                 let identity = KafkaIdentity::shared(open_request.spec.kafka_user.clone());
                 check_partitions_exist(&env, &partitions, &identity, deadline).await?;
@@ -163,6 +162,32 @@ impl SessionActor {
         })
     }
 
+    /// Returns the revision of a new assignment. Clients see it as the generation, so it must be higher
+    /// than the last that they have seen. After a takeover, only the join shows which one that is.
+    fn next_revision(
+        &self,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<u32, Error>> + use<> {
+        let last = match self.mode() {
+            AssignmentMode::Subscribed => {
+                u32::try_from(self.member.state.last_generation()).unwrap_or(0)
+            }
+            AssignmentMode::Assigned { revision, .. } => *revision,
+        };
+        // A consumer that Kafka refuses never joins.
+        let awaits_join =
+            last == 0 && self.open_request.is_takeover && self.member.kafka_error.is_none();
+        let connection = self.member.connection.clone();
+        async move {
+            match connection {
+                Some(connection) if awaits_join => {
+                    Ok(await_generation(&connection, deadline).await? + 1)
+                }
+                _ => Ok(last + 1),
+            }
+        }
+    }
+
     pub(super) fn is_assigning_manually(&self) -> bool {
         matches!(self.running_op.get(), Some((_, OpSource::ManualAssignment)))
     }
@@ -195,6 +220,17 @@ impl SessionActor {
             });
         }
     }
+}
+
+/// Waits until the Kafka consumer has joined, and returns the generation of its group.
+async fn await_generation(connection: &GroupConnection, deadline: Deadline) -> Result<u32, Error> {
+    while deadline.remaining() > MEMBER_CHECK_INTERVAL {
+        if let Ok(generation) = u32::try_from(connection.consumer.generation()) {
+            return Ok(generation);
+        }
+        sleep(MEMBER_CHECK_INTERVAL).await;
+    }
+    Err(Error::Rebalancing)
 }
 
 async fn check_partitions_exist(

@@ -10,7 +10,7 @@
 //!     (3)    │ waits (2)            │ response is in flight│
 //!   Ending   │ client requests are refused, and rebalances return without partitions
 //!
-//!   (1) A manual assignment does not wait.
+//!   (1) A manual assignment waits only for the join of a takeover.
 //!   (2) For a limited time, and not if Kafka refuses the member.
 //!   (3) Client requests are refused, but the session can still be described.
 //! ```

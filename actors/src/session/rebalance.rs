@@ -276,6 +276,15 @@ impl SessionActor {
         self.notify_ready_waiters();
     }
 
+    /// Returns whether the session must join as a new member, but its node has no lease for that.
+    pub(super) fn lacks_lease_to_join(&self) -> bool {
+        let connection = self.member.connection.as_ref();
+        self.phase.is_serving()
+            && self.is_of_group()
+            && self.env.registry.remaining_lease().is_zero()
+            && connection.is_some_and(|connection| !connection.consumer.is_member())
+    }
+
     /// Accepts no partitions, because the session ends. librdkafka waits for a response
     /// nevertheless.
     pub(super) fn decline_assignment(&self) {
@@ -561,9 +570,11 @@ pub(super) async fn connect(
         AssignmentMode::Subscribed => (GroupMembership::Member(&open_request.claim.id), None),
         AssignmentMode::Assigned { .. } => {
             let lease = SessionLease::new(&env.registry);
+            let has_static_members = !env.kafka.config.has_embedded_broker;
             let manual = ManualCommits {
                 permit: Arc::new(move || lease.is_valid()),
                 lost: env.kafka.lost_commits.clone(),
+                instance_id: has_static_members.then(|| open_request.claim.id.clone()),
             };
             (GroupMembership::Standalone, Some(manual))
         }
@@ -575,8 +586,10 @@ pub(super) async fn connect(
     }
     let closer = env.kafka.closer.clone();
     let create = move || KafkaConsumer::create(&config, closer, move || wake.notify_one());
-    let consumer = env.kafka.blocking.run(create).await??;
+    let mut consumer = env.kafka.blocking.run(create).await??;
     if *mode == AssignmentMode::Subscribed {
+        let lease = SessionLease::new(&env.registry);
+        consumer.require_join_permit(move || lease.is_valid());
         consumer.subscribe(&open_request.spec.topics)?;
     }
     // Another Kafka user may see other topics than the node's own.

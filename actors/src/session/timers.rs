@@ -132,6 +132,9 @@ impl SessionActor {
         if !self.check_lease(ctx) {
             return;
         }
+        if self.lacks_lease_to_join() {
+            return self.stop(EndReason::LeaseLost, ctx);
+        }
         self.schedule_lease_check(TICK_INTERVAL, ctx);
         // A client that has received its response is idle.
         self.apply_delivery(ctx);

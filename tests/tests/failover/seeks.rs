@@ -116,6 +116,32 @@ async fn a_batch_that_is_committed_at_the_next_owner_does_not_come_again() {
 }
 
 #[tokio::test]
+async fn a_session_that_is_assigned_while_its_owner_is_frozen_can_commit() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let session = SeekSession::subscribe(&cluster, kafka, 1, json!({})).await;
+    let owner = cluster.owner(&session.id).await.unwrap();
+    let client = cluster.client((owner + 1) % 3);
+    let before = client.assignment(&session.id).await.expect(200);
+    cluster.freeze(owner);
+    let assignment = json!({"topics": {&session.topic: [0]}});
+    let assigned = eventually(DEADLINE, "the next owner assigns", async || {
+        let result = client.assign(&session.id, &assignment).await;
+        (result.status() == Some(200)).then(|| result.response())
+    })
+    .await;
+    assert!(assigned["generation"].as_i64() > before["generation"].as_i64());
+
+    cluster.unfreeze(owner);
+    cluster.node(owner).wait_for_log("declared dead").await;
+    cluster.wait_until_ready(owner).await;
+    let commit = json!({"offsets": {&session.topic: {"0": 5}}});
+    client.commit(&session.id, commit).await.expect(200);
+    assert!(kafka.members(&session.group).await.unwrap().is_empty());
+    session.delete().await;
+}
+
+#[tokio::test]
 async fn a_seek_outlives_the_owner_that_did_it() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

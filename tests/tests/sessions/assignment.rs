@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::reader::assigned_partitions;
 use sluice_tests::{
-    ApiClient, ApiResponse, CursorReader, TestKafka, TestNode, eventually, partition_offsets,
-    unique,
+    ApiClient, ApiResponse, CursorReader, NativeMember, TestKafka, TestNode, eventually,
+    partition_offsets, unique,
 };
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
@@ -170,6 +170,26 @@ async fn commits_of_a_manual_session_are_taken_only_while_the_group_has_no_membe
     })
     .await;
     assert_eq!(in_kafka().await, Some(6));
+    session.delete().await;
+}
+
+#[tokio::test]
+async fn the_former_member_of_a_manual_session_does_not_block_its_commits() {
+    let session = AssignmentSession::start("earliest").await;
+    session.assign(&[0]).await;
+    let kafka = session.kafka;
+    let settings = [("group.instance.id", session.id.as_str())];
+    let former = NativeMember::join_with(kafka, &session.group, &session.topic, &settings);
+    eventually(DEADLINE, "the member has joined", async || {
+        !former.assigned_partitions().is_empty()
+    })
+    .await;
+    // A static member stays in its group, like that of an owner that has died.
+    drop(former);
+    assert_eq!(kafka.members(&session.group).await.unwrap().len(), 1);
+
+    let commit = json!({"offsets": {&session.topic: {"0": 4}}});
+    session.client.commit(&session.id, commit).await.expect(200);
     session.delete().await;
 }
 

@@ -63,7 +63,8 @@ pub(crate) struct CallbackContext {
     pub(super) lost_commits: AtomicU64,
     /// From when the consumer counts as disconnected, unless a broker responds.
     pub(super) disconnected_at: Mutex<Option<Instant>>,
-    pub(super) commit_permit: OnceLock<Weak<dyn Fn() -> bool + Send + Sync>>,
+    /// What a member needs to join, or a consumer outside the group to commit.
+    pub(super) permit: OnceLock<Weak<dyn Fn() -> bool + Send + Sync>>,
     first_coordinator: OnceLock<i32>,
     pub(super) has_changed_coordinator: AtomicBool,
     refused_logins: RefusedLogins,
@@ -79,8 +80,8 @@ impl CallbackContext {
         }
     }
 
-    pub(super) fn may_commit(&self) -> bool {
-        let permit = self.commit_permit.get();
+    pub(super) fn has_permit(&self) -> bool {
+        let permit = self.permit.get();
         permit.is_none_or(|it| it.upgrade().is_some_and(|permit| permit()))
     }
 

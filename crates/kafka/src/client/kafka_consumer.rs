@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rdkafka::client::ClientContext;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::context::{QueueEvent, auto_apply_rebalances};
 use super::errors::code_to_error;
-use super::ffi::{self, CommitQueue, RecordQueue};
+use super::ffi::{self, CommitQueue, RecordQueue, Request};
 use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
 use super::topic_ids::topic_ids;
 use super::{
@@ -37,6 +37,8 @@ pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
 /// A consumer that reads records from Kafka and commits offsets for a session. When it is dropped,
 /// the closer's threads close it, without leaving the group.
 pub struct KafkaConsumer {
+    /// Dropped first, so that the consumer does not join while it waits to be closed.
+    join_permit: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     parts: ClosedOnDrop<ConsumerParts>,
     pub(crate) group_id: String,
 }
@@ -71,7 +73,6 @@ impl KafkaConsumer {
             consumer.set_nonempty_callback(wake.clone());
         };
         let consumer = ffi::create_observed(config, CallbackContext::new, set_wake)?;
-        ffi::guard_commits(consumer.client());
         let records = RecordQueue::new(consumer.shared())
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         let commits = CommitQueue::new(consumer.shared(), Box::new(wake));
@@ -81,6 +82,7 @@ impl KafkaConsumer {
             consumer,
         };
         Ok(Self {
+            join_permit: None,
             parts: ClosedOnDrop::new(parts, closer),
             group_id: config.get("group.id").unwrap_or_default().to_owned(),
         })
@@ -383,7 +385,40 @@ impl KafkaConsumer {
     /// Lets librdkafka send or repeat a commit only while `permit` exists and returns true.
     pub(crate) fn require_commit_permit(&self, permit: Weak<dyn Fn() -> bool + Send + Sync>) {
         let context = self.consumer().context();
-        context.commit_permit.get_or_init(|| permit);
+        context.permit.get_or_init(|| permit);
+        ffi::guard_commits(self.consumer().client());
+    }
+
+    /// Lets librdkafka join as a new member only while `permit` returns true. A member that the group
+    /// still has takes part in rebalances without it. Must precede [`subscribe`](Self::subscribe).
+    pub fn require_join_permit(&mut self, permit: impl Fn() -> bool + Send + Sync + 'static) {
+        let permit = Arc::downgrade(self.join_permit.insert(Arc::new(permit)));
+        self.consumer().context().permit.get_or_init(|| permit);
+        ffi::guard_joins(self.consumer().client());
+    }
+
+    /// *Blocking.* Removes the static member with this `group.instance.id` from the group, if it has
+    /// one (KIP-345). librdkafka can remove only its own member.
+    pub(crate) fn remove_member(&self, instance_id: &str, deadline: Deadline) -> Result<(), Code> {
+        const FIND_COORDINATOR: i16 = 10;
+        const LEAVE_GROUP: i16 = 13;
+        let client = self.consumer().client();
+        let find = Request::new(FIND_COORDINATOR, 0).text(&self.group_id);
+        let mut found = find.send(client, None, deadline.remaining())?;
+        if let Some(code) = found.error()? {
+            return Err(code);
+        }
+        let coordinator = found.int(4)? as i32;
+
+        let any_member_id = "";
+        let leave = Request::new(LEAVE_GROUP, 3)
+            .text(&self.group_id)
+            .count(1)
+            .text(any_member_id)
+            .text(instance_id);
+        let mut left = leave.send(client, Some(coordinator), deadline.remaining())?;
+        let _throttle_time = left.take(4)?;
+        left.error()?.map_or(Ok(()), Err)
     }
 
     /// Returns whether a commit has got no response, so that it may still reach the coordinator.

@@ -299,9 +299,14 @@ impl<U> GroupMember<U> {
     pub fn commit(&self, offsets: Offsets, until: Instant) -> BoxFuture<'static, CommitResult> {
         let connection = self.connection.clone();
         let seek_seq = self.state.seek_seq();
+        let blocking = self.blocking.clone();
         async move {
             match connection {
-                Some(connection) => connection.commit_and_wait(offsets, seek_seq, until).await,
+                Some(connection) => {
+                    connection
+                        .commit_despite_former_member(blocking, offsets, seek_seq, until)
+                        .await
+                }
                 None if offsets.is_empty() => CommitResult::default(),
                 None => CommitResult {
                     error: Some(Error::Rebalancing),

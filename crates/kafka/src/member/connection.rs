@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::{
-    CreationStamp, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq, TopicId,
-    TopicName, TopicPartition,
+    ConsumerId, CreationStamp, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq,
+    TopicId, TopicName, TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,6 +33,8 @@ pub struct ManualCommits {
     /// A function that returns whether a commit may be sent now.
     pub permit: Arc<dyn Fn() -> bool + Send + Sync>,
     pub lost: Arc<LostCommits>,
+    /// The `group.instance.id` that the session had as a member; `None` if Kafka has no static members.
+    pub instance_id: Option<ConsumerId>,
 }
 
 /// A Kafka consumer and its pending commits. The session actor and the running op share it.
@@ -307,6 +310,50 @@ impl GroupConnection {
             merged.merge(self.commit_once(of_topic, seek_seq, until).await);
         }
         merged
+    }
+
+    /// Commits like [`commit_and_wait`](Self::commit_and_wait), even if the group still has the member
+    /// that a manually assigned session was before. Its owner may have died before it could leave, or
+    /// its join may have arrived late.
+    pub(super) async fn commit_despite_former_member(
+        self: Arc<Self>,
+        blocking: BlockingPool,
+        offsets: Offsets,
+        seek_seq: SeekSeq,
+        until: Instant,
+    ) -> CommitResult {
+        let first_result = self.commit_and_wait(offsets.clone(), seek_seq, until).await;
+        if first_result.error != Some(Error::GroupHasMembers) {
+            return first_result;
+        }
+        let connection = self.clone();
+        let deadline = Deadline::after(until.saturating_duration_since(Instant::now()) / 2);
+        let removal = blocking.run(move || connection.remove_former_member(deadline));
+        let removed = removal.await.unwrap_or_else(|error| Err(error.into()));
+        // This is also needed if there was no such member: it may just have left.
+        let mut result = self.commit_and_wait(offsets, seek_seq, until).await;
+        if let Err(error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout)) = removed
+            && result.error == Some(Error::GroupHasMembers)
+        {
+            // The member may be the session's own, so the client must try again.
+            result.error = Some(error);
+        }
+        result
+    }
+
+    fn remove_former_member(&self, deadline: Deadline) -> Result<(), Error> {
+        // Without the permit, the session may be a member again, on another node.
+        if let Some(manual) = &self.manual
+            && let Some(instance_id) = &manual.instance_id
+            && (manual.permit)()
+        {
+            match self.consumer.remove_member(instance_id.as_str(), deadline) {
+                // Brokers before 2.4 lack the request.
+                Ok(()) | Err(Code::UnsupportedFeature) => {}
+                Err(code) => return Err(code_to_error(code)),
+            }
+        }
+        Ok(())
     }
 
     async fn commit_once(

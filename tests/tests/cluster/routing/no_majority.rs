@@ -262,7 +262,7 @@ async fn a_session_that_was_fenced_waits_for_a_majority() {
     client.delete(&id).await.expect(204);
 }
 
-/// The group has removed the member while its node was frozen, and librdkafka joins again by
+/// The group has removed the member while its node was frozen, and librdkafka would join again by
 /// itself. Meanwhile, another node could have become the owner.
 #[tokio::test]
 async fn a_session_whose_member_had_to_join_again_waits_for_a_majority() {
@@ -281,7 +281,6 @@ async fn a_session_whose_member_had_to_join_again_waits_for_a_majority() {
     let before = client.describe(&id).await.expect(200);
     let group = before.str_field("group_id");
     let members = async || kafka.members(group).await.unwrap();
-    let first = members().await;
     MajorityLoss::CutOff.begin(&cluster, left).await;
     cluster.freeze(left);
     eventually(DEADLINE, "Kafka has removed the member", async || {
@@ -289,13 +288,8 @@ async fn a_session_whose_member_had_to_join_again_waits_for_a_majority() {
     })
     .await;
     cluster.unfreeze(left);
-    eventually(DEADLINE, "the member has joined again", async || {
-        let members = members().await;
-        let is_another = members.len() == 1 && members[0].id != first[0].id;
-        is_another.then_some(()).ok_or(members)
-    })
-    .await;
     wait_until_not_served(&client, &id).await;
+    assert!(members().await.is_empty(), "it has joined without a lease");
 
     MajorityLoss::CutOff.end(&cluster, left).await;
     let polled = client.consume(&id, poll_body(20_000)).await.expect(200);

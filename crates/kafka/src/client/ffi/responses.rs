@@ -20,17 +20,29 @@ unsafe extern "C" {
         client: *mut sys::rd_kafka_t,
         may_commit: unsafe extern "C" fn(*mut sys::rd_kafka_t) -> c_int,
     );
+    /// Added by `27-join-permit.patch`.
+    fn sluice_guard_joins(
+        client: *mut sys::rd_kafka_t,
+        may_join: unsafe extern "C" fn(*mut sys::rd_kafka_t) -> c_int,
+    );
 }
 
 /// Makes a new consumer ask its context before each attempt to send a commit.
 pub(crate) fn guard_commits(client: &Client<CallbackContext>) {
-    unsafe extern "C" fn may_commit(client: *mut sys::rd_kafka_t) -> c_int {
-        // SAFETY: rdkafka stores the context as the opaque pointer, and drops it after the client.
-        let context = unsafe { &*sys::rd_kafka_opaque(client).cast::<CallbackContext>() };
-        context.may_commit().into()
-    }
     // SAFETY: the client is alive, and its threads read the setting only when they have a commit.
-    unsafe { sluice_guard_commits(client.native_ptr(), may_commit) }
+    unsafe { sluice_guard_commits(client.native_ptr(), has_permit) }
+}
+
+/// Makes a new consumer ask its context before each attempt to join without a member id.
+pub(crate) fn guard_joins(client: &Client<CallbackContext>) {
+    // SAFETY: the client is alive, and its threads read the setting only after it has subscribed.
+    unsafe { sluice_guard_joins(client.native_ptr(), has_permit) }
+}
+
+unsafe extern "C" fn has_permit(client: *mut sys::rd_kafka_t) -> c_int {
+    // SAFETY: rdkafka stores the context as the opaque pointer, and drops it after the client.
+    let context = unsafe { &*sys::rd_kafka_opaque(client).cast::<CallbackContext>() };
+    context.has_permit().into()
 }
 
 /// An observer that is called on librdkafka's threads, before the call that has caused the request

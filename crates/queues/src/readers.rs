@@ -1,8 +1,4 @@
 //! Keeps the Kafka consumers of one queue, one for each pattern of reading, while they are used.
-//!
-//! A consumer that gets no records which Kafka is known to have is replaced. A broker that is cut off
-//! from the controller goes on responding as a leader, and librdkafka asks the broker that it has used
-//! last for metadata. A new consumer begins at any broker.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -83,12 +79,7 @@ impl Readers {
         let open = || RecordReader::open(&self.kafka, pattern);
         let reader = lazy.reader.get_or_try_init(open).await?;
         let deadline = Deadline::after(FETCH_TIMEOUT);
-        let result = reader.fetch(at, wanted, max_bytes, deadline).await;
-        if let Err(Error::KafkaTimeout) = result {
-            let mut slots = self.slots.lock();
-            slots.retain(|it| !Arc::ptr_eq(&it.reader, &lazy));
-        }
-        result
+        reader.fetch(at, wanted, max_bytes, deadline).await
     }
 
     pub(crate) async fn follow(

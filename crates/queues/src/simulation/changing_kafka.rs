@@ -367,17 +367,3 @@ fn an_owner_stops_at_a_record_that_it_does_not_know() {
         });
     }
 }
-
-#[test]
-fn a_queue_leaves_a_broker_that_is_cut_off_from_the_controller() {
-    run(16, async {
-        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
-        assert!(world.receive(secs(5)).await.is_none());
-
-        world.broker.cut_off_followed_broker();
-        let offset = world.produce(JOB);
-
-        assert!(world.receive(secs(5)).await.is_none());
-        assert_eq!(world.receive(secs(20)).await.unwrap().offset.get(), offset);
-    });
-}

@@ -97,8 +97,6 @@ pub(super) struct Broker {
     connections: AtomicUsize,
     bytes_read: AtomicU64,
     published: Mutex<Offsets>,
-    /// Whether the consumer that follows the topics asks a broker which gets no new records.
-    has_outdated_follower: AtomicBool,
 }
 
 impl Default for Broker {
@@ -117,7 +115,6 @@ impl Default for Broker {
             connections: 0.into(),
             bytes_read: 0.into(),
             published: Mutex::default(),
-            has_outdated_follower: false.into(),
         }
     }
 }
@@ -141,11 +138,6 @@ impl Broker {
 
     pub(super) fn set_log_offline(&self) {
         self.set_offline(LOG);
-    }
-
-    /// Keeps new records from the consumer that follows the topics now, but not from its successor.
-    pub(super) fn cut_off_followed_broker(&self) {
-        self.has_outdated_follower.store(true, Relaxed);
     }
 
     fn is_offline(&self, at: &TopicPartition) -> bool {
@@ -517,13 +509,6 @@ impl Storage for Connection {
         {
             let _ = timeout(ms(2_000), self.broker.produced.notified()).await;
         }
-        if self.broker.has_outdated_follower.load(Relaxed) {
-            sleep(ms(500)).await;
-            return Ok(Followed {
-                positions,
-                ..Followed::default()
-            });
-        }
         let logs = self.broker.logs.lock();
         let mut followed = Followed::default();
         for (at, start) in positions.iter() {
@@ -554,13 +539,9 @@ impl Storage for Connection {
         Ok(followed)
     }
 
-    fn stop_following(&self) {
-        self.broker.has_outdated_follower.store(false, Relaxed);
-    }
+    fn stop_following(&self) {}
 
-    fn close_readers(&self) {
-        self.stop_following();
-    }
+    fn close_readers(&self) {}
 
     async fn truncate(&self, before: Offsets) -> Result<(), Error> {
         self.travel().await?;

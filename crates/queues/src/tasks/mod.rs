@@ -34,8 +34,6 @@ use crate::{Error, Queue};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Workers that have not asked for this long no longer count as waiting for messages.
 const WORKER_PAUSE: Duration = Duration::from_secs(10);
-/// How long the scan of a partition can be stalled until its consumer is replaced: see `readers.rs`.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long changes that nobody waits for can wait to share the next write.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// The pause of a task after an error.
@@ -89,7 +87,6 @@ struct Planner<'a> {
     /// When the changes that nobody waits for must be written.
     write_at: Option<Instant>,
     refreshed_at: Instant,
-    follower_replaced_at: Instant,
     /// When a check has last found a message in flight.
     lease_seen_at: Option<Instant>,
 }
@@ -111,7 +108,6 @@ impl Queue {
             check_at: Instant::now(),
             write_at: None,
             refreshed_at: Instant::now(),
-            follower_replaced_at: Instant::now(),
             lease_seen_at: None,
         };
         planner.tasks.start(Kind::Publish, this.publish_progress());
@@ -180,12 +176,6 @@ impl Planner<'_> {
             engine.scanner().take_stall(2 * this.parts.refresh_interval)
         {
             tracing::warn!(partition = %at, offset = next, "a queue is stalled: its workers get no record");
-        }
-        if engine.sources().longest_stall(engine.now()) >= Some(STALL_TIMEOUT)
-            && self.follower_replaced_at.elapsed() >= STALL_TIMEOUT
-        {
-            self.follower_replaced_at = Instant::now();
-            this.parts.storage.stop_following();
         }
         if engine.view().has_open_lease() {
             self.lease_seen_at = Some(Instant::now());

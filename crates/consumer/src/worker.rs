@@ -26,7 +26,7 @@ use super::transaction::Transactional;
 
 /// How often the `KafkaConsumer` is polled, even if the program does not poll.
 const TICK: Duration = Duration::from_secs(1);
-/// How often a random broker is asked for the leaders.
+/// How often another broker is asked for the leaders.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The limit on how long leaving the consumer group may take.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -164,6 +164,7 @@ impl Worker {
             .map_or(TICK, |every| every.min(TICK));
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut refresh_count = 0;
         let mut refreshes = interval(REFRESH_INTERVAL);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -190,7 +191,8 @@ impl Worker {
                 _ = ticks.tick() => self.member.skip_gaps(),
                 _ = refreshes.tick() => {
                     if let Some(connection) = &self.member.connection {
-                        connection.consumer.refresh_at_random_broker();
+                        connection.consumer.ask_next_broker(refresh_count);
+                        refresh_count += 1;
                     }
                 }
                 () = wait_until(deadline) => {}

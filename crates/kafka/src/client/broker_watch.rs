@@ -13,10 +13,11 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use prometheus::{IntGaugeVec, Opts, Registry};
+use rdkafka::client::{Client, ClientContext};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -27,8 +28,7 @@ const CLIENT_ID: &str = "sluice-broker-watch";
 /// A new client can start at the fenced broker, and then waits this long.
 const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many brokers are asked in turn. Each takes a connection and a thread. They are chosen at
-/// random, so that they are rarely all in one zone.
+/// How many brokers are asked in turn. Each takes a connection and a thread.
 const MAX_ASKED_BROKERS: usize = 8;
 /// The time before each probe of an unlisted broker. One that shuts down in order is unlisted too,
 /// and responds for a moment longer.
@@ -48,8 +48,7 @@ pub(crate) struct BrokerWatch {
     own_client: Option<KafkaCluster>,
     listed: Brokers,
     unlisted: BTreeMap<i32, UnlistedBroker>,
-    broker_order: RandomState,
-    request_count: usize,
+    round: usize,
     metric: IntGaugeVec,
 }
 
@@ -78,8 +77,7 @@ impl BrokerWatch {
             shared_client,
             own_client: None,
             unlisted: BTreeMap::new(),
-            broker_order: RandomState::new(),
-            request_count: 0,
+            round: 0,
             metric,
         }
     }
@@ -128,14 +126,10 @@ impl BrokerWatch {
             }
         };
         client.run_callbacks();
-        let mut asked = ffi::learned_brokers(client.native());
-        if asked.is_empty() {
+        self.round += 1;
+        let Some(broker) = broker_of_round(client.native(), self.round, MAX_ASKED_BROKERS) else {
             return Ok(Brokers::new());
-        }
-        asked.sort_by_key(|id| self.broker_order.hash_one(id));
-        asked.truncate(MAX_ASKED_BROKERS);
-        self.request_count += 1;
-        let broker = asked[self.request_count % asked.len()];
+        };
         ffi::brokers_known_to(client.native(), broker, REQUEST_TIMEOUT).map_err(code_to_error)
     }
 
@@ -191,6 +185,20 @@ impl BrokerWatch {
         let series = self.metric.with_label_values(&[id.to_string()]);
         series.set(responds.into());
     }
+}
+
+/// Selects round-robin among at most `limit` of the brokers that a client knows. They are always the
+/// same ones, but chosen at random, so that they are rarely all in one zone.
+pub(super) fn broker_of_round(
+    client: &Client<impl ClientContext>,
+    round: usize,
+    limit: usize,
+) -> Option<i32> {
+    static ORDER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let mut brokers = ffi::learned_brokers(client);
+    brokers.sort_by_key(|id| ORDER.hash_one(id));
+    brokers.truncate(limit);
+    Some(brokers[round.checked_rem(brokers.len())?])
 }
 
 /// Returns whether a broker of this cluster responds at the address. A TCP connection would not show

@@ -4,7 +4,6 @@
 //! others return at once.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,6 +19,7 @@ use sluice_types::{
 };
 use tokio::time::Instant;
 
+use super::broker_watch::broker_of_round;
 use super::context::{QueueEvent, auto_apply_rebalances};
 use super::errors::code_to_error;
 use super::ffi::{self, CommitQueue, RecordQueue, Request};
@@ -293,14 +293,14 @@ impl KafkaConsumer {
         Ok(commits)
     }
 
-    /// Requests metadata from a random broker, in the background. In a process without
-    /// [`Kafka::watch_brokers`](crate::Kafka::watch_brokers), regular calls keep the consumer from
-    /// staying with a broker that the controller has fenced.
-    pub fn refresh_at_random_broker(&self) {
+    /// Connects to the next of a few brokers or requests metadata from it, in the background. In a
+    /// process without [`Kafka::watch_brokers`](crate::Kafka::watch_brokers), calls with successive
+    /// rounds keep the consumer from staying with a broker that the controller has fenced.
+    pub fn ask_next_broker(&self, round: usize) {
+        /// Each takes a connection and a thread.
+        const MAX_ASKED_BROKERS: usize = 3;
         let client = self.consumer().client();
-        let order = RandomState::new();
-        let brokers = ffi::learned_brokers(client).into_iter();
-        if let Some(broker) = brokers.min_by_key(|id| order.hash_one(id)) {
+        if let Some(broker) = broker_of_round(client, round, MAX_ASKED_BROKERS) {
             ffi::refresh_if_outdated(client, &[broker]);
         }
     }

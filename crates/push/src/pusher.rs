@@ -494,7 +494,7 @@ impl<P: Peers + Clone> Pusher<P> {
         let name = self.queue.clone();
         let peers = self.peers.clone();
         let Job { mut received, .. } = job;
-        let finish = Finish(vec![received.messages()[0].receipt], action);
+        let finish = Finish(vec![received.messages()[0].receipt], action.into());
         received.drop_records();
         tokio::spawn(async move {
             queues

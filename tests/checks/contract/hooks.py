@@ -46,6 +46,8 @@ REFUSALS = {
 REFUSED_FIELDS = {
     "ack": "a receipt cannot be invented",
     "receipts": "a receipt cannot be invented",
+    "reasons": "it must be as long as receipts",
+    "delays_ms": "it must be as long as receipts",
     "array_pointer": "it needs split=array",
     "key_header": "it excludes other parameters",
     "key_pointer": "it excludes other parameters",

@@ -1,15 +1,20 @@
 //! Serves the requests that finish messages: acknowledge, release, reject and extend.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_cluster::operations as commands;
+use sluice_cluster::operations::{self as commands, Actions};
+use sluice_http::error::FieldError;
 use sluice_queues::{Action, MAX_DELAY, MAX_HOLD, Outcome, Receipt};
 
 use super::{ApiQueueName, RequestedQueue};
 use crate::prelude::*;
 
 const MAX_RECEIPTS: usize = 1_000;
+/// The most receipts with values of their own. A reason can take 3 KB as JSON, and the call that
+/// takes them to the queue's owner can have 1 MiB.
+const MAX_OWN_VALUES: usize = 250;
 
 /// The longest time for which a client has a message.
 const MAX_HOLD_MS: i64 = MAX_HOLD.as_millis() as i64;
@@ -48,9 +53,9 @@ pub(super) struct ReceiptsRequest {
     receipts: Receipts<1>,
 }
 
-impl From<ReceiptsRequest> for Action {
+impl From<ReceiptsRequest> for Actions {
     fn from(_: ReceiptsRequest) -> Self {
-        Self::Acknowledge
+        Action::Acknowledge.into()
     }
 }
 
@@ -85,22 +90,46 @@ pub(super) struct ReleaseRequest {
     /// Why the messages are given back: {min} to {max} characters. If one becomes a dead letter, that has the last
     /// reason in the header `sluice-detail`.
     reason: Option<Reason>,
+    /// A `delay_ms` for each receipt, in their order, for at most {max} receipts. Where it has `null`, `delay_ms`
+    /// applies.
+    delays_ms: Option<Delays>,
+    /// A `reason` for each receipt, in their order, for at most {max} receipts. Where it has `null`, `reason` applies.
+    reasons: Option<Reasons>,
 }
 
-impl From<ReleaseRequest> for Action {
+impl From<ReleaseRequest> for Actions {
     fn from(body: ReleaseRequest) -> Self {
-        let reason = body.reason.map(|reason| reason.0.into());
-        match body.delay_ms {
-            Some(delay) => Self::Postpone {
-                delay: delay.millis(),
-                reason,
-            },
-            None => Self::Fail {
-                min_delay: Duration::ZERO,
-                reason,
-            },
+        if body.delays_ms.is_none() && body.reasons.is_none() {
+            return release(body.delay_ms, body.reason.as_ref()).into();
         }
+        let Delays(delays) = body.delays_ms.unwrap_or_default();
+        let Reasons(reasons) = body.reasons.unwrap_or_default();
+        let count = delays.len().max(reasons.len());
+        let actions = (0..count).map(|index| {
+            let delay = delays.get(index).copied().flatten();
+            let reason = reasons.get(index).and_then(Option::as_ref);
+            release(delay.or(body.delay_ms), reason.or(body.reason.as_ref()))
+        });
+        Self::PerReceipt(actions.collect())
     }
+}
+
+fn release(delay: Option<Delay>, reason: Option<&Reason>) -> Action {
+    let reason = reason.map(text_of);
+    match delay {
+        Some(delay) => Action::Postpone {
+            delay: delay.millis(),
+            reason,
+        },
+        None => Action::Fail {
+            min_delay: Duration::ZERO,
+            reason,
+        },
+    }
+}
+
+fn text_of(reason: &Reason) -> Arc<str> {
+    reason.0.as_str().into()
 }
 
 operation! {
@@ -128,11 +157,20 @@ pub(super) struct RejectRequest {
     /// Why the messages are rejected: {min} to {max} characters. Their dead letters have it in the header
     /// `sluice-detail`.
     reason: Option<Reason>,
+    /// A `reason` for each receipt, in their order, for at most {max} receipts. Where it has `null`, `reason` applies.
+    reasons: Option<Reasons>,
 }
 
-impl From<RejectRequest> for Action {
+impl From<RejectRequest> for Actions {
     fn from(body: RejectRequest) -> Self {
-        Self::Reject(body.reason.map(|reason| reason.0.into()))
+        let shared = body.reason.as_ref();
+        let Some(Reasons(reasons)) = &body.reasons else {
+            return Action::Reject(shared.map(text_of)).into();
+        };
+        let actions = reasons
+            .iter()
+            .map(|own| Action::Reject(own.as_ref().or(shared).map(text_of)));
+        Self::PerReceipt(actions.collect())
     }
 }
 
@@ -166,9 +204,9 @@ pub(super) struct ExtendRequest {
     visibility_ms: Visibility,
 }
 
-impl From<ExtendRequest> for Action {
+impl From<ExtendRequest> for Actions {
     fn from(body: ExtendRequest) -> Self {
-        Self::Extend(body.visibility_ms.millis())
+        Action::Extend(body.visibility_ms.millis()).into()
     }
 }
 
@@ -227,6 +265,74 @@ impl<const MIN: usize> Receipts<MIN> {
     }
 }
 
+/// The reason of each receipt.
+#[derive(Default, Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
+struct Reasons(Vec<Option<Reason>>);
+
+inline_schema!(
+    Reasons = json!({
+        "type": "array", "minItems": 1, "maxItems": MAX_OWN_VALUES,
+        "items": {"type": ["string", "null"], "minLength": 1, "maxLength": Action::MAX_REASON_LENGTH},
+    })
+);
+
+impl Reasons {
+    fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
+        parse_own_values(value).map(Self)
+    }
+}
+
+/// The delay of each receipt.
+#[derive(Default, Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
+struct Delays(Vec<Option<Delay>>);
+
+inline_schema!(
+    Delays = json!({
+        "type": "array", "minItems": 1, "maxItems": MAX_OWN_VALUES,
+        "items": {"type": ["integer", "null"], "format": "int64", "minimum": 0, "maximum": Delay::RANGE.end()},
+    })
+);
+
+impl Delays {
+    fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
+        parse_own_values(value).map(Self)
+    }
+}
+
+/// Parses a list that has a value or `null` for each receipt.
+fn parse_own_values<T: Deserr<FieldErrors>>(
+    value: &Value,
+) -> Result<Vec<Option<T>>, Vec<FieldError>> {
+    let Some(items) = value.as_array() else {
+        return Err(FieldError::of_value(must_be("an array", value)));
+    };
+    let count = items.len();
+    if count > MAX_OWN_VALUES {
+        let message = format!("must have at most {MAX_OWN_VALUES} items, not {count}");
+        return Err(FieldError::of_value(message));
+    }
+    let mut errors = FieldErrors::default();
+    let mut values = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        values.extend(errors.parse::<Option<T>>(&format!("[{index}]"), item.clone()));
+    }
+    errors.into_field(values)
+}
+
+/// Checks that a list, if the request has it, is as long as `receipts`.
+fn check_one_for_each_receipt<T: RequestType>(fields: &mut Fields<T>, name: &str) {
+    let length_of = |name: &str| fields.value(name).and_then(Value::as_array).map(Vec::len);
+    if let Some(count) = length_of(name)
+        && let Some(expected) = length_of("receipts")
+        && count != expected
+    {
+        let message = format!("must have as many items as receipts ({expected}), not {count}");
+        fields.add_error(name, message);
+    }
+}
+
 /// Parses the items of a field with [`Receipts`].
 pub(super) fn parse_receipts<T: RequestType>(
     fields: &mut Fields<T>,
@@ -251,33 +357,35 @@ pub(super) fn parse_receipts<T: RequestType>(
     receipts.into_iter().flatten().collect()
 }
 
-pub(super) fn parse<Body: RequestType + Into<Action>>(
+pub(super) fn parse<Body: RequestType + Into<Actions>>(
     body: Option<Value>,
     queue: &GroupId,
     errors: FieldErrors,
-) -> Result<(Vec<Receipt>, Action), Problem> {
+) -> Result<(Vec<Receipt>, Actions), Problem> {
     let mut fields = Fields::<Body>::from_body(body, errors);
     let receipts = parse_receipts(&mut fields, "receipts", queue);
+    check_one_for_each_receipt(&mut fields, "delays_ms");
+    check_one_for_each_receipt(&mut fields, "reasons");
     Ok((receipts, fields.parse()?.into()))
 }
 
 struct Finish<Body> {
     queue: RequestedQueue,
     receipts: Vec<Receipt>,
-    action: Action,
+    actions: Actions,
     body: PhantomData<Body>,
 }
 
-impl<Body: RequestType + Into<Action>> Input for Finish<Body> {
+impl<Body: RequestType + Into<Actions>> Input for Finish<Body> {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.set_acknowledgement();
         let queue = RequestedQueue::of(request)?;
         let body = request.read_required_json().await?;
-        let (receipts, action) = parse::<Body>(body, &queue.name, request.query_errors())?;
+        let (receipts, actions) = parse::<Body>(body, &queue.name, request.query_errors())?;
         Ok(Self {
             queue,
             receipts,
-            action,
+            actions,
             body: PhantomData,
         })
     }
@@ -291,7 +399,7 @@ impl<Body: RequestType + Into<Action>> Input for Finish<Body> {
 async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<Reply, Problem> {
     let operations = request.state().operations();
     let queue = &input.queue.name;
-    let finish = commands::Finish(input.receipts.clone(), input.action.clone());
+    let finish = commands::Finish(input.receipts.clone(), input.actions.clone());
     let results = operations.finish(request.call(), queue, finish).await;
     Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(input.receipts.len()))
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use sluice_cluster::operations::Actions;
 use sluice_cluster::queues::{QueueTemplate, Receive};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::error::Problem;
@@ -25,9 +26,9 @@ fn receive(body: Value) -> Result<ReceiveParameters, Problem> {
     receive::parse(Some(body), &jobs(), true, FieldErrors::default())
 }
 
-type Finished = Result<(Vec<Receipt>, Action), Problem>;
+type Finished = Result<(Vec<Receipt>, Actions), Problem>;
 
-fn finish<Body: RequestType + Into<Action>>(body: Value) -> Finished {
+fn finish<Body: RequestType + Into<Actions>>(body: Value) -> Finished {
     finish::parse::<Body>(Some(body), &jobs(), FieldErrors::default())
 }
 
@@ -71,11 +72,52 @@ fn all_errors_of_a_receive_request_are_reported_at_once() {
     assert_eq!(error_fields(receive(body)), expected);
 }
 
-#[test]
-fn receipts_are_parsed_with_the_parameters_of_their_action() {
+fn receipt() -> Receipt {
     let token = json!({"queue": 1, "message": 2, "lease": 3});
     let receipt = json!({"id": {"source": 0, "offset": 7}, "token": token});
-    let receipt = serde_json::from_value::<Receipt>(receipt).unwrap();
+    serde_json::from_value(receipt).unwrap()
+}
+
+#[test]
+fn each_receipt_can_have_its_own_reason_and_delay() {
+    let receipts = vec![receipt().to_text(&jobs()); 2];
+    let mut body = json!({"receipts": receipts, "reason": "shared", "reasons": ["own", null]});
+    let rejections = ["own", "shared"].map(|reason| Action::Reject(Some(reason.into())));
+    let (_, actions) = finish::<RejectRequest>(body.clone()).unwrap();
+    assert_eq!(actions, Actions::PerReceipt(rejections.into()));
+
+    body["delays_ms"] = json!([null, 0]);
+    let failure = Action::Fail {
+        min_delay: Duration::ZERO,
+        reason: Some("own".into()),
+    };
+    let later = Action::Postpone {
+        delay: Duration::ZERO,
+        reason: Some("shared".into()),
+    };
+    let (_, actions) = finish::<ReleaseRequest>(body).unwrap();
+    assert_eq!(actions, Actions::PerReceipt(vec![failure, later]));
+}
+
+#[test]
+fn reasons_and_delays_must_be_valid_and_match_the_receipts() {
+    let text = receipt().to_text(&jobs());
+    for (receipts, name, list, field) in [
+        (2, "reasons", json!(["a"]), "reasons"),
+        (1, "delays_ms", json!([]), "delays_ms"),
+        (1, "reasons", json!("a"), "reasons"),
+        (2, "reasons", json!(["a", ""]), "reasons[1]"),
+        (1, "delays_ms", json!([-1]), "delays_ms[0]"),
+        (251, "delays_ms", json!(vec![0; 251]), "delays_ms"),
+    ] {
+        let body = json!({"receipts": vec![&text; receipts], name: list});
+        assert_eq!(error_fields(finish::<ReleaseRequest>(body)), [field]);
+    }
+}
+
+#[test]
+fn receipts_are_parsed_with_the_parameters_of_their_action() {
+    let receipt = receipt();
     let text = receipt.to_text(&jobs());
     let seconds = Duration::from_secs;
     let later = |delay| Action::Postpone {
@@ -116,7 +158,7 @@ fn receipts_are_parsed_with_the_parameters_of_their_action() {
             body[name] = value.into();
         }
         let parsed = parse(body).unwrap();
-        assert_eq!(parsed, (vec![receipt], expected));
+        assert_eq!(parsed, (vec![receipt], expected.into()));
     }
     let delayed = json!({"receipts": [text], "delay_ms": 1});
     assert_eq!(error_fields(finish::<RejectRequest>(delayed)), ["delay_ms"]);
@@ -206,7 +248,7 @@ fn the_errors_within_push_are_reported_with_their_paths() {
 
 #[test]
 fn the_examples_of_bodies_are_accepted() {
-    fn parse_example<Body: RequestType + Into<Action>>() -> Finished {
+    fn parse_example<Body: RequestType + Into<Actions>>() -> Finished {
         let example = example_of(&API, &Body::name());
         let queue = "thumbnails".parse().unwrap();
         finish::parse::<Body>(Some(example), &queue, FieldErrors::default())

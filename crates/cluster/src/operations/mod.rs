@@ -28,7 +28,7 @@ pub use peers::{
     Attempt, PeerCall, PeerError, PeerResponse, PeerResult, Peers, Returned, ask_living_nodes,
 };
 pub use poll::{Poll, PollAck, PollOptions, PollSummary, Polled};
-pub use queue::{AtOwner, Describe, Finish, Purge, QueueCommand, RetryNow, Start};
+pub use queue::{Actions, AtOwner, Describe, Finish, Purge, QueueCommand, RetryNow, Start};
 pub use queue_repair::{
     Cancel, CancelByKey, CommitOffsets, CountDeadLetters, FindMessages, Intervene, ListDeadLetters,
     ListReplays, PreviewReplay, StartReplay, StopReplay, TakeDeadLetter, TakeDeadLetters,

@@ -1,7 +1,9 @@
 //! Sends commands to the owner of their queue. Only the entry node checks rights.
 
+use std::slice;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_queues::{Action, Error as QueueError, Outcome, Queue, QueueStatus, Receipt};
@@ -52,7 +54,36 @@ impl<C: QueueCommand> PeerCall for AtOwner<C> {
 
 /// The command to apply a worker's action to messages.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Finish(pub Vec<Receipt>, pub Action);
+pub struct Finish(pub Vec<Receipt>, pub Actions);
+
+/// The actions of a [`Finish`] command.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Actions {
+    /// One action for all receipts.
+    Shared(Action),
+    /// One action for each receipt, in their order.
+    PerReceipt(Vec<Action>),
+}
+
+impl From<Action> for Actions {
+    fn from(action: Action) -> Self {
+        Self::Shared(action)
+    }
+}
+
+impl Actions {
+    fn count_outcomes(&self, queues: &ClusterQueues, outcomes: &[Outcome]) {
+        let metrics = queues.metrics();
+        match self {
+            Self::Shared(action) => metrics.count_finished(action, outcomes),
+            Self::PerReceipt(actions) => {
+                for (action, outcome) in actions.iter().zip(outcomes) {
+                    metrics.count_finished(action, slice::from_ref(outcome));
+                }
+            }
+        }
+    }
+}
 
 impl QueueCommand for Finish {
     const PATH: &'static str = "/calls/queue/finish";
@@ -62,13 +93,24 @@ impl QueueCommand for Finish {
     /// An acknowledgement can be repeated: if it had its effect, the outcome is final.
     fn effect(&self) -> Effect {
         match self.1 {
-            Action::Acknowledge => Effect::Write,
+            Actions::Shared(Action::Acknowledge) => Effect::Write,
             _ => Effect::WriteOnce,
         }
     }
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<Vec<Outcome>, QueueError> {
-        queue.finish(&self.0, &self.1).await
+        let Self(receipts, actions) = self;
+        match actions {
+            Actions::Shared(action) => queue.finish(receipts, action).await,
+            Actions::PerReceipt(actions) => {
+                // Concurrent calls share their writes to the delivery log.
+                let calls = receipts
+                    .iter()
+                    .zip(actions)
+                    .map(|(receipt, action)| queue.finish(slice::from_ref(receipt), action));
+                Ok(try_join_all(calls).await?.concat())
+            }
+        }
     }
 }
 
@@ -194,7 +236,7 @@ impl<P: Peers> Operations<'_, P> {
     /// Applies an action to messages, and returns an outcome for each. The caller may work on the queue.
     pub async fn finish(&self, call: Call<'_>, name: &GroupId, finish: Finish) -> Vec<Outcome> {
         let count = finish.0.len();
-        let action = finish.1.clone();
+        let actions = finish.1.clone();
         let queue = name.clone();
         let revision = QueueRevision::default();
         let outcomes = match self
@@ -212,7 +254,7 @@ impl<P: Peers> Operations<'_, P> {
             Err(CallError::Queue(queues::Error::NotFound)) => vec![Outcome::Expired; count],
             Err(_) => vec![Outcome::NotConfirmed; count],
         };
-        self.queues.metrics().count_finished(&action, &outcomes);
+        actions.count_outcomes(self.queues, &outcomes);
         outcomes
     }
 
@@ -264,9 +306,9 @@ impl ClusterQueues {
             command: finish,
         };
         while !deadline.remaining().is_zero() && self.lookup(name).is_some() {
-            let Finish(receipts, action) = &at.command;
+            let Finish(_, actions) = &at.command;
             let outcomes = match (self.local(name), self.owner(name)) {
-                (Some(Ok(queue)), _) => queue.finish(receipts, action).await.ok(),
+                (Some(Ok(queue)), _) => at.command.run(&queue, deadline).await.ok(),
                 (_, Some(owner)) if !self.owns(name) => {
                     peers
                         .ask(&owner, &at, Deadline::after(PEER_TIMEOUT).instant())
@@ -275,7 +317,7 @@ impl ClusterQueues {
                 _ => None,
             };
             match outcomes {
-                Some(outcomes) => return self.metrics().count_finished(action, &outcomes),
+                Some(outcomes) => return actions.count_outcomes(self, &outcomes),
                 None => sleep(RETRY_DELAY).await,
             }
         }

@@ -3,13 +3,15 @@
 import asyncio
 import contextlib
 import inspect
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar, Unpack, cast, overload
 from urllib.parse import quote
 
+from ._call import Write
 from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
-from ._http import Http, Token
-from ._producer import Producer, Write
+from ._http import EXIT_TIMEOUT, Http, Token
+from ._producer import Producer
 from ._runtime import PerLoop
 from ._session import Session
 from ._stop import SIGNALS, Stop
@@ -33,7 +35,8 @@ from ._worker import Worker
 
 DEFAULT_URL = "http://localhost:8080"
 DEFAULT_TIMEOUT_MS = 15_000
-Member = TypeVar("Member", bound=Session | Worker)
+Reader = Session | Worker | Stream
+Member = TypeVar("Member", bound=Reader)
 
 
 class AsyncClient:
@@ -61,7 +64,7 @@ class AsyncClient:
         self._http = Http(url, token, timeout_ms, httpx_options)
         self._producer = PerLoop(lambda: Producer(self._http))
         # Python closes an abandoned async generator only later, when the connections could be gone.
-        self._closings = PerLoop[dict[Session | Worker, asyncio.Task[None] | None]](dict)
+        self._closings = PerLoop[dict[Reader, asyncio.Task[None] | None]](dict)
         self._stops: set[Stop] = set()
         self._is_stopped = False
 
@@ -82,9 +85,13 @@ class AsyncClient:
             stop.set()
 
     async def close(self) -> None:
-        """Interrupts running work, commits what is processed, leaves the groups, and closes the connections."""
-        self.stop()
-        await asyncio.gather(self._producer.get().close(), *map(self._close, list(self._closings.get())))
+        """Interrupts running work, commits what is processed, leaves the groups, and closes the connections.
+
+        Unfinished calls of `produce` get 10 s. After that they raise `ProduceError`, which says for each record
+        whether it was not sent (`unreachable`) or may be stored (`outcome_unknown`).
+        """
+        await self._finish_calls()
+        await self._producer.get().close()
         await self._http.close()
 
     @overload
@@ -98,7 +105,7 @@ class AsyncClient:
     ) -> Written | list[Written]:
         """Writes one record or up to 10,000, and returns when all in-sync replicas have them.
 
-        Concurrent calls with the same topic and options share requests, in the order of the calls. While
+        Concurrent calls with the same topic and options share requests, and keep the order of each key. While
         64 MiB of calls are unfinished, a new one fails at once with `overloaded`.
 
         Without `exactly_once`, records that were certainly not written are sent again, and are then stored
@@ -215,16 +222,23 @@ class AsyncClient:
         self, topics: str | Sequence[str], **options: Unpack[StreamOptions]
     ) -> AsyncGenerator[StreamRecord, None]:
         """Yields all records of topics, without a group. After a failure, it continues behind the last one."""
-        with self._open_stream(topics, options) as stream:
-            while records := await stream.next():
-                for record in stream.until_stop(records):
+        # An export that returns after a signal would look complete.
+        async with self._open(Stream, topics, options, by_signals=not options.get("until")) as stream:
+            while batch := await stream.next():
+                for record in stream.until_stop(batch):
                     yield record
+
+    async def _finish_calls(self) -> None:
+        deadline = time.monotonic() + EXIT_TIMEOUT
+        self.stop()
+        await asyncio.gather(*map(self._close, list(self._closings.get())))
+        await self._producer.get().flush(deadline)
 
     async def _write(self, write: Write) -> list[Written]:
         return await self._producer.get().produce(write)
 
     @contextlib.contextmanager
-    def _stoppable(self, *, by_signals: bool = True) -> Iterator[Stop]:
+    def _stoppable(self, *, by_signals: bool) -> Iterator[Stop]:
         self._stops.add(stop := Stop())
         if self._is_stopped:
             stop.set()
@@ -234,15 +248,11 @@ class AsyncClient:
         finally:
             self._stops.discard(stop)
 
-    @contextlib.contextmanager
-    def _open_stream(self, topics: str | Sequence[str], options: StreamOptions) -> Iterator[Stream]:
-        # An export that returns after a signal would look complete.
-        with self._stoppable(by_signals=not options.get("until")) as stop:
-            yield Stream(self._http, stop, topics, options)
-
     @contextlib.asynccontextmanager
-    async def _open(self, kind: Callable[..., Member], *arguments: object) -> AsyncGenerator[Member, None]:
-        with self._stoppable() as stop:
+    async def _open(
+        self, kind: Callable[..., Member], *arguments: object, by_signals: bool = True
+    ) -> AsyncGenerator[Member, None]:
+        with self._stoppable(by_signals=by_signals) as stop:
             member = kind(self._http, stop, *arguments)
             await self._add(member)
             try:
@@ -250,11 +260,11 @@ class AsyncClient:
             finally:
                 await self._close(member)
 
-    async def _add(self, member: Session | Worker) -> None:
+    async def _add(self, member: Reader) -> None:
         self._closings.get()[member] = None
 
-    async def _close(self, member: Session | Worker) -> None:
-        """Closes a session or a worker once. Every caller waits for that."""
+    async def _close(self, member: Reader) -> None:
+        """Closes a session, a worker or a stream once. Every caller waits for that."""
         closings = self._closings.get()
         if member in closings:
             closing = closings[member] = closings[member] or asyncio.create_task(member.close())

@@ -5,19 +5,24 @@ import atexit
 import contextlib
 import inspect
 import os
-import threading
+import weakref
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Self, TypeVar, Unpack, overload
 
-from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Member
+from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Member, Reader
+from ._call import Write
 from ._handlers import ASYNC_HANDLER, check_handler, refuse_awaitable, refuse_generator
 from ._http import Token
-from ._producer import Write
-from ._runtime import LoopThread, PerLoop, Threads
+from ._loop_thread import LoopThread
+from ._runtime import PerLoop, Threads
 from ._session import Session
+from ._stream import Stream
+from ._trace import in_trace_of
 from ._transformer import Transformer
 from ._types import (
     Cancelled,
+    ClientClosedError,
     ConsumeOptions,
     Message,
     NewRecord,
@@ -33,8 +38,6 @@ from ._types import (
 from ._worker import Worker
 
 T = TypeVar("T")
-# Seconds. Any thread can receive a signal, but Python runs its handler only when the main thread wakes up.
-SIGNAL_INTERVAL = 0.2
 
 
 class Client:
@@ -42,7 +45,8 @@ class Client:
 
     Requests run on a thread of the client, which also renews sessions and messages during slow work.
     Threads and greenlets can share a client. After a `fork`, each process has its own thread and connections.
-    The client is closed by `with`, by `close`, or when the program exits.
+    The client is closed by `with`, by `close`, or when it is no longer referenced. When the program exits,
+    unfinished calls end as in `close`.
     """
 
     def __init__(
@@ -53,9 +57,10 @@ class Client:
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
-        self._client = AsyncClient(url, token=token, timeout_ms=timeout_ms, **httpx_options)
         # By process id. A thread starts with the first call, when gevent has patched the program.
         self._threads: dict[int, LoopThread] = {}
+        self._client = AsyncClient(url, token=token, timeout_ms=timeout_ms, **httpx_options)
+        # The calls that `close` interrupts: all but writes.
         self._calls = PerLoop[set[asyncio.Task[Any]]](set)
         self._is_closed = False
 
@@ -65,31 +70,29 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def __del__(self) -> None:
+        # The constructor has not run if its arguments were wrong.
+        if hasattr(self, "_is_closed") and not self._is_closed and (thread := self._running_thread()):
+            self._close_in_background(thread)
+
     def stop(self) -> None:
         """Ends all consumers, workers and streams after their current work. See `AsyncClient.stop`."""
         self._client.stop()
 
     def close(self) -> None:
-        """See `AsyncClient.close`. Calls on other threads raise `CancelledError` or `RuntimeError`.
+        """See `AsyncClient.close`. Consumers, workers and streams on other threads return, or raise `RuntimeError`.
 
         Their handlers are aborted, and may run on while their messages are released. To let them finish, use `stop`.
         """
-        if self._is_closed:
-            return
-        self._is_closed = True
-        atexit.unregister(self.close)
-
-        async def stop() -> None:
-            calls = self._calls.get()
-            for call in calls:
-                call.cancel()
-            await asyncio.gather(*calls, return_exceptions=True)
-            await self._client.close()
-            await asyncio.get_running_loop().shutdown_asyncgens()
-
-        if thread := self._threads.get(os.getpid()):
-            asyncio.run_coroutine_threadsafe(stop(), thread.loop).result()
-            thread.close()
+        thread = self._running_thread()
+        if self._is_closed or not thread:
+            self._is_closed = True
+        elif thread.is_current:
+            self._close_in_background(thread)
+        else:
+            thread.logs.flush()  # Log handlers may still need the client.
+            self.stop()
+            self._close_and_wait(thread)
 
     @overload
     def produce(self, topic: str, records: NewRecord, **options: Unpack[ProduceOptions]) -> Written: ...
@@ -99,7 +102,8 @@ class Client:
         self, topic: str, records: NewRecord | Iterable[NewRecord], **options: Unpack[ProduceOptions]
     ) -> Written | list[Written]:
         """Writes one record or several. See `AsyncClient.produce`."""
-        results = self._run(self._client._write(Write.of(topic, records, options)))
+        write = Write.of(topic, records, options)
+        results = self._thread().run(partial(self._client._write, write))
         return results[0] if isinstance(records, Mapping) else results
 
     def consume(
@@ -113,9 +117,9 @@ class Client:
         """Calls `handler` for the records of a member of a consumer group. See `AsyncClient.consume`."""
         check_handler(handler)
         with self._open(Session, topics, group, options) as session:
-            while (polled := self._run(session.poll())) is not None:
+            while (polled := self._run(session.poll)) is not None:
                 for record in session.one_by_one(polled):
-                    with session.blaming(record):
+                    with session.blaming(record), in_trace_of(record):
                         result = handler(record)
                     refuse_awaitable(result)
                     refuse_generator(result)
@@ -125,7 +129,7 @@ class Client:
     ) -> Generator[Record, None, None]:
         """As `consume`, but yields the records. See `AsyncClient.records`."""
         with self._open(Session, topics, group, options) as session:
-            while (polled := self._run(session.poll())) is not None:
+            while (polled := self._run(session.poll)) is not None:
                 yield from session.one_by_one(polled)
 
     def batches(
@@ -133,7 +137,7 @@ class Client:
     ) -> Generator[list[Record], None, None]:
         """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         with self._open(Session, topics, group, options) as session:
-            while (records := self._run(session.poll())) is not None:
+            while (records := self._run(session.poll)) is not None:
                 yield from session.as_batch(records)
 
     def transform(
@@ -149,13 +153,13 @@ class Client:
         """Writes the output for each record exactly once. See `AsyncClient.transform`."""
         check_handler(handler, may_yield=True)
         with self._open(Transformer, topics, group, options, output, dead_letter_topic) as session:
-            while (records := self._run(session.poll())) is not None:
+            while (records := self._run(session.poll)) is not None:
                 for record in session.inputs(records):
                     result = None
-                    with session.handling() as set_output:
+                    with session.handling() as set_output, in_trace_of(record):
                         set_output(result := handler(record))
                     refuse_awaitable(result)
-                self._run(session.write_and_commit())
+                self._run(session.write_and_commit)
 
     def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
         """Calls `handler` for each message of a queue, on other threads. See `AsyncClient.work`.
@@ -168,7 +172,8 @@ class Client:
 
         def attempt(message: Message) -> BaseException | None:
             try:
-                result = handler(message)
+                with in_trace_of(message):
+                    result = handler(message)
                 refuse_awaitable(result)
                 refuse_generator(result)
             except BaseException as error:  # noqa: BLE001 (the worker reports it)
@@ -176,74 +181,114 @@ class Client:
             return None
 
         with contextlib.closing(Threads()) as threads, self._open(Worker, queue, options) as worker:
-            self._run(worker.run(lambda message: threads.run(lambda: attempt(message))))
+            self._run(worker.run, lambda message: threads.run(lambda: attempt(message)))
         if worker.failure:
             raise worker.failure
 
     def cancel(self, queue: str, topic: str, written: Written) -> Cancelled:
         """Cancels a message that `produce` has written. See `AsyncClient.cancel`."""
-        return self._run(self._client.cancel(queue, topic, written))
+        return self._run(self._client.cancel, queue, topic, written)
 
     def stream(
         self, topics: str | Sequence[str], **options: Unpack[StreamOptions]
     ) -> Generator[StreamRecord, None, None]:
         """Yields all records of topics, without a group. See `AsyncClient.stream`."""
-        with self._client._open_stream(topics, options) as stream:
-            while records := self._run(stream.next()):
-                yield from stream.until_stop(records)
+        with self._open(Stream, topics, options, by_signals=not options.get("until")) as stream:
+            while batch := self._run(stream.next):
+                yield from stream.until_stop(batch)
 
     @contextlib.contextmanager
-    def _open(self, kind: Callable[..., Member], *arguments: object) -> Iterator[Member]:
-        with self._client._stoppable() as stop:
+    def _open(self, kind: Callable[..., Member], *arguments: object, by_signals: bool = True) -> Iterator[Member]:
+        with self._client._stoppable(by_signals=by_signals) as stop:
             member = kind(self._client._http, stop, *arguments)
-            self._run(self._client._add(member))
+            self._run(self._client._add, member)
             try:
                 yield member
             finally:
-                self._clean_up(self._client._close(member))
+                self._close_member(member)
+
+    def _close_member(self, member: Reader) -> None:
+        thread = self._running_thread()
+        if self._is_closed or not thread:
+            return
+        close = partial(self._client._close, member)
+        if thread.is_current:
+            # The garbage collector has closed a generator here. Waiting would be a deadlock.
+            thread.submit(close)
+        else:
+            thread.run(close)
+            thread.logs.flush()
 
     def _thread(self) -> LoopThread:
+        if self._is_closed:
+            raise ClientClosedError
         process = os.getpid()
         if process not in self._threads:
             # No lock: it could be inherited in its locked state, or block all greenlets.
             new = LoopThread()
             if self._threads.setdefault(process, new) is new:
-                atexit.register(self.close)
-                new.thread.start()
+                STARTED_CLIENTS.add(weakref.ref(self, STARTED_CLIENTS.discard))
+                new.start()
             else:
                 new.loop.close()
         return self._threads[process]
 
-    def _run(self, call: Coroutine[Any, Any, T]) -> T:
-        if self._is_closed:
-            call.close()
-            raise RuntimeError("the client is closed")
+    def _running_thread(self) -> LoopThread | None:
+        thread = self._threads.get(os.getpid())
+        return thread if thread and not thread.has_ended else None
 
+    def _run(self, call: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
         async def tracked() -> T:
             task = asyncio.current_task()
             assert task
             calls = self._calls.get()
             calls.add(task)
             try:
-                return await call
+                return await call(*arguments)
             finally:
                 calls.remove(task)
 
-        future = asyncio.run_coroutine_threadsafe(tracked(), self._thread().loop)
-        try:
-            while not future.done():
-                with contextlib.suppress(TimeoutError):
-                    future.exception(SIGNAL_INTERVAL)
-            return future.result()
-        finally:
-            future.cancel()  # after KeyboardInterrupt
+        return self._thread().run(tracked)
 
-    def _clean_up(self, call: Coroutine[Any, Any, None]) -> None:
-        """Does nothing after `close`, which has cleaned up everything."""
+    async def _interrupt_calls(self) -> None:
+        calls = self._calls.get()
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*calls, return_exceptions=True)
+
+    async def _shut_down(self) -> None:
+        await self._interrupt_calls()
+        await self._client.close()
+        await asyncio.get_running_loop().shutdown_asyncgens()
+
+    def _close_and_wait(self, thread: LoopThread) -> None:
         if self._is_closed:
-            call.close()
-        elif threading.current_thread() is self._thread().thread:
-            # The garbage collector has closed a generator here. Waiting would be a deadlock.
-            self._thread().loop.create_task(call)
-        else:
-            self._run(call)
+            return  # Another thread was faster.
+        self._is_closed = True
+        try:
+            thread.run(self._shut_down)
+            thread.logs.flush()
+        finally:
+            thread.stop()
+
+    def _close_in_background(self, thread: LoopThread) -> None:
+        self._is_closed = True
+        thread.submit(self._shut_down).add_done_callback(lambda _: thread.stop())
+
+    def _finish_at_exit(self) -> None:
+        """Leaves the client open, because later functions of `atexit` may produce, such as `logging.shutdown`."""
+        if not self._is_closed and (thread := self._running_thread()):
+            thread.run(self._interrupt_calls)
+            thread.run(self._client._finish_calls)
+            thread.logs.flush()
+
+
+# Not a `WeakSet`, which cannot be copied while another thread adds to it.
+STARTED_CLIENTS: set[weakref.ref[Client]] = set()
+
+
+@atexit.register
+def finish_clients() -> None:
+    for reference in STARTED_CLIENTS.copy():
+        if client := reference():
+            client._finish_at_exit()

@@ -1,16 +1,19 @@
 """Checks and calls the program's handlers, and describes their failures."""
 
 import asyncio
+import contextlib
 import inspect
+import math
 import time
 import traceback
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ._http import log
-from ._types import Reject
+from ._log import log
+from ._trace import in_trace_of
+from ._types import Record, Reject, RetryLater
 
-T = TypeVar("T")
+T = TypeVar("T", bound=Record)
 
 GENERATOR_HANDLER = "the handler must not be a generator"
 ASYNC_HANDLER = "an async handler needs AsyncClient"
@@ -48,8 +51,9 @@ def refuse_awaitable(result: object) -> None:
 async def call_handler(handler: Callable[[T], Any], record: T) -> Any:
     """Raises `CancelledError` only if the current task is cancelled."""
     try:
-        result = handler(record)
-        return await result if inspect.isawaitable(result) else result
+        with in_trace_of(record):
+            result = handler(record)
+            return await result if inspect.isawaitable(result) else result
     except asyncio.CancelledError as error:
         task = asyncio.current_task()
         if task and task.cancelling():
@@ -73,18 +77,39 @@ async def warn_of_blocked_loop(lifetime_ms: int) -> None:
             )
 
 
+def verdict_of(error: BaseException) -> Reject | RetryLater | None:
+    """Returns what a handler has decided about its message, or `None` if it has failed.
+
+    A group, such as that of a `TaskGroup`, counts only if it has no failure. `Reject` wins, and then the longest delay.
+    """
+    if isinstance(error, Reject | RetryLater):
+        return error
+    if not isinstance(error, BaseExceptionGroup):
+        return None
+    verdicts = [verdict_of(member) for member in error.exceptions]
+    if None in verdicts:
+        return None
+    return max(verdicts, key=lambda verdict: verdict.delay_ms if isinstance(verdict, RetryLater) else math.inf)
+
+
 def reason_of(error: BaseException) -> str | None:
     """Describes an error and its causes as the API takes it: 1 to 500 characters, and no lone surrogate."""
     texts: list[str] = []
     cause: BaseException | None = error
     while cause is not None and len(texts) < MAX_CAUSES:
-        is_plain = isinstance(cause, Reject)
-        texts.append(str(cause) if is_plain else "".join(traceback.format_exception_only(cause)).strip())
+        texts.append(text_of(cause))
         cause = cause_of(cause)
     separator = "; caused by "
     share = (MAX_REASON_LENGTH - len(separator) * (len(texts) - 1)) // len(texts)
     reason = separator.join(text[:share] for text in texts if text)
     return reason.encode(errors="replace").decode() or None
+
+
+def text_of(error: BaseException) -> str:
+    if isinstance(error, Reject):
+        with contextlib.suppress(Exception):  # Its argument can be any object.
+            return str(error)
+    return "".join(traceback.format_exception_only(error)).strip()
 
 
 def cause_of(error: BaseException) -> BaseException | None:

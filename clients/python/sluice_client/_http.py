@@ -6,25 +6,25 @@ request tells the node when to respond at the latest, and a connection counts as
 
 import asyncio
 import contextlib
-import functools
 import inspect
-import logging
 import math
 import random
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 import httpx
 
+from ._log import log
 from ._runtime import PerLoop, Threads
 from ._types import Json, SluiceError, check_range, to_json
-
-log = logging.getLogger("sluice_client")
 
 Token = str | Callable[[], str | Awaitable[str]] | None
 
 # Seconds. A poll needs time for its commit, however short its session is.
 MIN_POLL_TIMEOUT = 3.0
+# The least time that a node gets for a request.
+MIN_NODE_TIME = 0.1
 # How long the last requests of a consumer or worker may delay the end of the program.
 EXIT_TIMEOUT = 10.0
 # Errors of connections and of single records have no status. A poll is `superseded` if an earlier attempt
@@ -53,10 +53,15 @@ def retry_timeout(timeout: float, error: SluiceError, attempt: int) -> float:
     return min(timeout, 2 + attempt) if error.status is None else timeout
 
 
-async def pause(error: SluiceError, attempt: int) -> None:
+def announce_retry(error: SluiceError, attempt: int) -> float:
+    """Logs the backoff before the next attempt, and returns it in seconds."""
     seconds = max(error.retry_after, min(0.1 * 2 ** min(attempt, 6), 5)) * random.uniform(1, 1.5)
     log.warning("trying again in %.1f s after %s", seconds, error)
-    await asyncio.sleep(seconds)
+    return float(seconds)
+
+
+async def pause(error: SluiceError, attempt: int) -> None:
+    await asyncio.sleep(announce_retry(error, attempt))
 
 
 def repeat(seconds: float, request: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
@@ -89,25 +94,30 @@ class Connections:
 
     def __init__(self, options: Json) -> None:
         self._options = options
-        self._pools: list[httpx.AsyncClient] = []
+        # Not `cached_property`: in Python 3.11, all objects share its lock, which a fork can inherit.
+        self._for_requests: httpx.AsyncClient | None = None
+        self._for_streams: httpx.AsyncClient | None = None
 
-    @functools.cached_property
+    @property
     def for_requests(self) -> httpx.AsyncClient:
-        # Waiting polls must not take the connections that renewals need.
-        return self._open({"limits": httpx.Limits(max_connections=None), **self._options})
+        if not self._for_requests:
+            # Waiting polls must not take the connections that renewals need.
+            options: Json = {"limits": httpx.Limits(max_connections=None), **self._options}
+            self._for_requests = httpx.AsyncClient(**options)
+        return self._for_requests
 
-    @functools.cached_property
+    @property
     def for_streams(self) -> httpx.AsyncClient:
         """Reuses no connection, because a load balancer would keep it on the node that has just ended a stream."""
-        return self._open({**self._options, "limits": httpx.Limits(max_connections=None, max_keepalive_connections=0)})
+        if not self._for_streams:
+            options: Json = {**self._options, "limits": httpx.Limits(max_connections=None, max_keepalive_connections=0)}
+            self._for_streams = httpx.AsyncClient(**options)
+        return self._for_streams
 
     async def close(self) -> None:
-        for pool in self._pools:
-            await pool.aclose()
-
-    def _open(self, options: Json) -> httpx.AsyncClient:
-        self._pools.append(httpx.AsyncClient(**options))
-        return self._pools[-1]
+        for pool in (self._for_requests, self._for_streams):
+            if pool:
+                await pool.aclose()
 
 
 class Http:
@@ -120,7 +130,7 @@ class Http:
                 f"the client sets {min(ignored)} for each request: see the options url, timeout_ms and retry_ms"
             )
         check_range("timeout_ms", timeout_ms)
-        self._timeout = timeout_ms / 1_000
+        self.timeout = timeout_ms / 1_000
         self._current = 0
         self._token = token
         inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
@@ -131,7 +141,7 @@ class Http:
 
     def poll_timeout(self, lifetime_ms: int) -> float:
         """Leaves time for several retries before a session or a message with this lifetime expires."""
-        return min(max(lifetime_ms / 4_000, MIN_POLL_TIMEOUT), self._timeout)
+        return min(max(lifetime_ms / 4_000, MIN_POLL_TIMEOUT), self.timeout)
 
     @contextlib.asynccontextmanager
     async def open(
@@ -141,21 +151,26 @@ class Http:
         body: Json | bytes | None = None,
         *,
         timeout: float | None = None,
+        needed_by: float = math.inf,
         query: Mapping[str, Any] | None = None,
+        extra_headers: Mapping[str, str] | None = None,
         is_stream: bool = False,
         is_bulk_read: bool = False,
     ) -> AsyncIterator[httpx.Response]:
         """Makes one attempt, and yields a successful response before its body is read.
 
         `timeout` is the longest wait for the next bytes, in seconds, and by default that of the client.
+        The node is asked to respond before that, and before `needed_by`, a time of `time.monotonic`.
         After a temporary error, including one that the block raises, the next request goes to the next node.
         """
         node = self._current
-        timeout = timeout or self._timeout
-        deadline = timeout - min(timeout / 4, 2)
+        timeout = timeout or self.timeout
+        time_left = min(timeout, max(needed_by - time.monotonic(), MIN_NODE_TIME))
+        deadline = time_left - min(time_left / 4, 2)
         headers = {
             "accept": "application/x-ndjson" if is_stream else "application/json",
             "x-request-timeout-ms": str(math.ceil(deadline * 1_000)),
+            **(extra_headers or {}),
         }
         if not is_bulk_read:
             # For other responses, compression would cost more time than it saves.
@@ -167,7 +182,7 @@ class Http:
         content = to_json(body) if isinstance(body, dict) else body
         connections = self._connections.get()
         pool = connections.for_streams if is_stream else connections.for_requests
-        limits = httpx.Timeout(timeout, connect=min(timeout, self._timeout / 5))
+        limits = httpx.Timeout(timeout, connect=min(timeout, self.timeout / 5))
         try:
             async with pool.stream(
                 method, self._urls[node] + path, content=content, params=query, headers=headers, timeout=limits
@@ -190,13 +205,21 @@ class Http:
             self._current = (node + 1) % len(self._urls)
         raise error
 
+    async def check_node(self, timeout: float) -> None:
+        """Raises `unreachable` unless the current node responds to a request without an effect."""
+        try:
+            await self.once("GET", "/livez", timeout=timeout)
+        except SluiceError as error:
+            if is_temporary(error):
+                raise SluiceError({"code": "unreachable", "detail": error.problem.get("detail")}) from None
+
     async def _get_token(self) -> str | None:
         if not callable(self._token):
             return self._token
         try:
             # Not the default executor, where the token could wait behind the program's slow jobs.
             with contextlib.closing(Threads()) as threads:
-                async with asyncio.timeout(self._timeout):
+                async with asyncio.timeout(self.timeout):
                     token = await threads.run(self._token)
                     return await token if inspect.isawaitable(token) else token
         except Exception as cause:

@@ -1,23 +1,22 @@
 """Writes records: each with its own result, or exactly once in the transactions of a writer.
 
-Calls with the same topic and options have one request open at a time, which keeps their order. The calls that
-arrive meanwhile share the next request.
+The calls with the same topic and options that arrive during a request share the next one. A call is never sent
+while an earlier one with one of its ordering keys is in another request, or waits for a retry.
 """
 
 import abc
 import asyncio
-import collections
+import contextlib
 import contextvars
-import sys
 import time
 import uuid
-from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Self, cast
+from collections.abc import Hashable, Iterable
 from urllib.parse import quote
 
-from ._http import Http, is_temporary, pause
-from ._types import Json, ProduceError, ProduceOptions, SluiceError, Written, checked, encode_all, to_json
+from ._call import Call, Write, may_be_written, written
+from ._http import Http, announce_retry, is_temporary, pause
+from ._refusals import blamed_calls, is_refusal
+from ._types import CLIENT_CLOSED, ClientClosedError, Json, ProduceError, SluiceError, Written, to_json
 
 # Calls share a request up to these sizes. Proxies often allow no more than 1 MB.
 SHARED_BYTES = 500_000
@@ -26,84 +25,12 @@ SHARED_RECORDS = 10_000
 MAX_UNFINISHED_BYTES = 64 * 1024 * 1024
 # A small call counts as this much, because of the memory that it needs besides its records.
 MIN_CALL_BYTES = 512
-
-
-@dataclass
-class Write:
-    """The arguments of a call, encoded on the caller's thread. Later changes of its records have no effect."""
-
-    topic: str
-    records: list[bytes]
-    query: Json
-    exactly_once: bool
-    resend_unknown: bool
-    deadline: float
-
-    @classmethod
-    def of(cls, topic: str, records: object, options: ProduceOptions) -> Self:
-        query: Json = {"key_format": "string", **checked(options, ProduceOptions)}
-        exactly_once = query.pop("exactly_once", False)
-        resend_unknown = query.pop("resend_unknown", False)
-        deadline = time.monotonic() + query.pop("retry_ms", 120_000) / 1_000
-        if exactly_once and resend_unknown:
-            raise TypeError("resend_unknown allows duplicates, so it cannot be combined with exactly_once")
-        traceparent = current_traceparent()
-        encoded = []
-        for record in encode_all(records):
-            if "topic" in record:
-                raise TypeError("a record must not have a topic: that is the first argument of produce")
-            if exactly_once:
-                record["topic"] = topic
-            if traceparent:
-                record["headers"] = {"traceparent": traceparent, **(record.get("headers") or {})}
-            encoded.append(to_json(record))
-        return cls(topic, encoded, query, exactly_once, resend_unknown, deadline)
-
-
-class Call:
-    def __init__(self, write: Write) -> None:
-        self.write = write
-        self.size = sum(map(len, write.records))
-        self.result: asyncio.Future[list[Written]] = asyncio.get_running_loop().create_future()
-        # The indexes of the records that must still be sent, and the latest result of each that was sent.
-        self.pending = list(range(len(write.records)))
-        self.results: dict[int, Written | SluiceError] = {}
-
-    def note(self, results: Iterable[Written | SluiceError]) -> SluiceError | None:
-        """Takes the results of the pending records. Returns an error for which a record is sent again."""
-        retried = None
-        sent = self.pending
-        self.pending = []
-        for index, result in zip(sent, results, strict=True):
-            earlier = self.results.get(index)
-            # A later refusal does not prove that an earlier attempt has failed.
-            if isinstance(result, Written) or not may_be_written(earlier):
-                self.results[index] = result
-            is_safe = self.write.resend_unknown or not may_be_written(result)
-            if isinstance(result, SluiceError) and is_temporary(result) and is_safe:
-                self.pending.append(index)
-                retried = result
-        if not self.pending:
-            self.finish()
-        return retried
-
-    def finish(self) -> None:
-        if self.result.done():
-            return
-        results = list(self.results.values())
-        if any(isinstance(result, SluiceError) for result in results):
-            self.result.set_exception(ProduceError(results))
-        else:
-            self.result.set_result(cast(list[Written], results))
-
-    def fail(self, cause: Exception) -> None:
-        """Records that were sent keep their own results."""
-        if isinstance(cause, SluiceError):
-            for index in self.pending:
-                self.results.setdefault(index, cause)
-            self.finish()
-        elif not self.result.done():
-            self.result.set_exception(cause)
+# If a refusal names only its first bad record, each further one repeats the transaction. So a larger one is halved.
+MAX_RESENT_CALLS = 100
+# Seconds after which calls with other keys no longer wait for a request. It may be waiting for a dead broker.
+SLOW_REQUEST = 1.0
+# Seconds between two checks whether the calls that are held back can be sent.
+HELD_INTERVAL = 0.1
 
 
 class Producer:
@@ -111,23 +38,43 @@ class Producer:
         self._http = http
         self._senders: dict[object, Sender] = {}
         self._unfinished_bytes = 0
+        self._is_closed = False
 
     async def produce(self, write: Write) -> list[Written]:
+        if self._is_closed:
+            raise ClientClosedError
         if not write.records:
             return []
         if self._unfinished_bytes >= MAX_UNFINISHED_BYTES:
             detail = f"not sent, because {MAX_UNFINISHED_BYTES >> 20} MiB of earlier calls are unfinished"
             raise ProduceError([SluiceError({"code": "overloaded", "detail": detail})] * len(write.records))
-        call = Call(write)
+        call = Call(write, self._http.timeout)
         size = max(call.size, MIN_CALL_BYTES)
+        sender = self._sender_for(write)
+        time_limit = call.ends_at - time.monotonic()
+        timer = asyncio.get_running_loop().call_later(time_limit, call.give_up, "retry_ms has passed")
         self._unfinished_bytes += size
         try:
-            self._sender_for(write).add(call)
+            sender.add(call)
             return await call.result
         finally:
+            timer.cancel()
+            sender.remove(call)
             self._unfinished_bytes -= size
+            # This frame is in the traceback of the call's exception. The cycle would keep the records in memory.
+            del call
+
+    async def flush(self, deadline: float) -> None:
+        """Waits for the calls that have begun, and ends those that take too long."""
+        await asyncio.sleep(0)  # A task that has just been created begins its call.
+        calls = [call for sender in self._senders.values() for call in sender.calls]
+        if calls:
+            await asyncio.wait([call.result for call in calls], timeout=deadline - time.monotonic())
+        for call in calls:
+            call.give_up(CLIENT_CLOSED)
 
     async def close(self) -> None:
+        self._is_closed = True
         await asyncio.gather(*(sender.close() for sender in self._senders.values()))
 
     def _sender_for(self, write: Write) -> "Sender":
@@ -141,112 +88,174 @@ class Producer:
 class Sender(abc.ABC):
     """The calls with the same topic and options."""
 
+    max_open_requests = 1
+
     def __init__(self, http: Http, topic: str, query: Json) -> None:
         self._http = http
         self._topic = topic
         self._query = query
-        self._waiting: collections.deque[Call] = collections.deque()
+        # The unfinished calls, in their order.
+        self.calls: dict[Call, None] = {}
         self._max_calls = SHARED_RECORDS
+        self._paused_until = 0.0
+        # Each request has its keys until it ends, even if its calls end earlier.
+        self._open_requests: dict[asyncio.Task[None], set[Hashable]] = {}
+        self._held_keys: set[Hashable] = set()
+        self._has_changed = asyncio.Event()
         self._sending: asyncio.Task[None] | None = None
 
     def add(self, call: Call) -> None:
-        self._waiting.append(call)
+        self.calls[call] = None
         if not self._sending or self._sending.done():
+            self._paused_until = 0
             # A shared request must not belong to the trace of its first caller.
             self._sending = asyncio.create_task(self._send_waiting(), context=contextvars.Context())
+        elif call.pending_keys.isdisjoint(self._held_keys):
+            self._has_changed.set()
+
+    def remove(self, call: Call) -> None:
+        del self.calls[call]
 
     async def close(self) -> None:
-        for call in self._waiting:
-            call.result.cancel()
+        for call in self.calls:
+            call.give_up(CLIENT_CLOSED)
         if self._sending:
-            self._sending.cancel()
-            await asyncio.wait([self._sending])
+            tasks = [self._sending, *self._open_requests]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
 
     @abc.abstractmethod
     async def _send(self, calls: list[Call]) -> None:
-        """Calls that have no result afterwards begin the next request."""
+        """Calls that have no result afterwards are sent again."""
 
     async def _send_waiting(self) -> None:
-        while self._waiting:
-            calls = self._take()
-            try:
-                if calls:
-                    await self._send(calls)
-            except Exception as error:  # noqa: BLE001 (the calls raise it)
-                for call in calls:
-                    call.fail(error)
-            except asyncio.CancelledError:
-                for call in calls:
-                    call.result.cancel()
-                raise
-            unfinished = [call for call in calls if not call.result.done()]
-            self._waiting.extendleft(reversed(unfinished))
+        while self.calls:
+            self._has_changed.clear()
+            if calls := self._next_calls():
+                request = asyncio.create_task(self._send_or_fail(calls))
+                self._open_requests[request] = {key for call in calls for key in call.pending_keys}
+                request.add_done_callback(self._on_request_ended)
+                await asyncio.wait([request], timeout=SLOW_REQUEST)
+            else:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(HELD_INTERVAL):
+                        await self._has_changed.wait()
 
-    def _take(self) -> list[Call]:
-        """Removes the calls for the next request, and drops those that are cancelled or have expired."""
+    async def _send_or_fail(self, calls: list[Call]) -> None:
+        try:
+            # A call can have ended as unsent since it was chosen.
+            if calls := [call for call in calls if not call.result.done()]:
+                await self._send(calls)
+        except Exception as error:  # noqa: BLE001 (the calls raise it)
+            for call in calls:
+                call.fail(error)
+
+    def _on_request_ended(self, request: asyncio.Task[None]) -> None:
+        del self._open_requests[request]
+        self._has_changed.set()
+
+    def _next_calls(self) -> list[Call]:
+        """Chooses the calls for the next request, if one can begin."""
+        now = time.monotonic()
+        if now < self._paused_until or len(self._open_requests) >= self.max_open_requests:
+            return []
+        self._held_keys = {key for keys in self._open_requests.values() for key in keys}
         calls: list[Call] = []
         size = 0
         records = 0
-        while self._waiting and len(calls) < self._max_calls:
-            call = self._waiting[0]
-            if not call.result.done():
-                size += call.size
-                records += len(call.pending)
-                if calls and (size > SHARED_BYTES or records > SHARED_RECORDS):
-                    break
-                calls.append(call)
-            self._waiting.popleft()
+        for call in self.calls:
+            if call.result.done():
+                continue
+            if now < call.retry_at or not call.pending_keys.isdisjoint(self._held_keys):
+                self._held_keys |= call.pending_keys
+                continue
+            size += call.size
+            records += len(call.pending)
+            if calls and (size > SHARED_BYTES or records > SHARED_RECORDS or len(calls) == self._max_calls):
+                break
+            calls.append(call)
         return calls
 
-    def _expire(self, sent: list[Call], cause: SluiceError, error: SluiceError) -> None:
-        """Fails the calls that have no time for an attempt after `error`. Those that were `sent` get `cause`."""
-        retry_at = time.monotonic() + error.retry_after
-        for call in sent:
-            if retry_at >= call.write.deadline:
-                call.fail(cause)
-        unsent = SluiceError({"code": "unreachable", "detail": f"not sent, because of an earlier call's {error}"})
-        for call in self._waiting:
-            if retry_at >= call.write.deadline:
-                call.fail(unsent)
-        self._waiting = collections.deque(call for call in self._waiting if not call.result.done())
+    async def _post(self, calls: list[Call], path: str, body: bytes, headers: dict[str, str] | None = None) -> Json:
+        for call in calls:
+            call.is_in_flight = True
+        needed_by = max(call.ends_at for call in calls)
+        try:
+            return await self._http.once(
+                "POST", path, body, query=self._query, extra_headers=headers, needed_by=needed_by
+            )
+        finally:
+            for call in calls:
+                call.is_in_flight = False
 
 
 class RecordSender(Sender):
-    """Gives each record its own result."""
+    """A sender that gives each record its own result."""
 
-    _attempt = 0
+    max_open_requests = 4
+    _failed_requests = 0
 
     async def _send(self, calls: list[Call]) -> None:
         try:
-            results = await self._request([call.write.records[index] for call in calls for index in call.pending])
-            self._max_calls = min(2 * self._max_calls, SHARED_RECORDS)
+            if len(self._open_requests) > 1:
+                # If the node itself is why the other requests are slow, these calls would be lost with them.
+                await self._http.check_node(SLOW_REQUEST)
+                if any(call.result.done() for call in calls):
+                    return
+            results = await self._request(calls)
         except SluiceError as error:
             if is_refusal(error) and len(calls) > 1:
-                # Smaller requests follow, until only the call with the refused record fails.
-                self._max_calls = len(calls) // 2
-                return
-            results = [error] * sum(len(call.pending) for call in calls)
-        remaining = iter(results)
-        retried = None
-        for call in calls:
-            retried = call.note([next(remaining) for _ in call.pending]) or retried
-        # A request that is not retried can also have used up the time of the calls behind it.
-        temporary = retried or next((each for each in results if may_be_written(each)), None)
-        if isinstance(temporary, SluiceError):
-            self._expire(calls, temporary, temporary)
-        if any(isinstance(result, Written) for result in results):
-            self._attempt = 0
-        if retried and not all(call.result.done() for call in calls):
-            await pause(retried, self._attempt)
-            self._attempt += 1
+                self._isolate_refused(calls, error)
+            else:
+                self._fail_or_pause(calls, error)
+        else:
+            self._failed_requests = 0
+            self._max_calls = min(2 * self._max_calls, SHARED_RECORDS)
+            self._note_results(calls, results)
 
-    async def _request(self, records: list[bytes]) -> list[Written | SluiceError]:
+    def _isolate_refused(self, calls: list[Call], error: SluiceError) -> None:
+        blamed = blamed_calls(calls, error)
+        for call, own_error in blamed.items():
+            call.note([own_error] * len(call.pending))
+        if not blamed:
+            # Smaller requests follow, until only the call with the refused record fails.
+            self._max_calls = len(calls) // 2
+
+    def _fail_or_pause(self, calls: list[Call], error: SluiceError) -> None:
+        """After a temporary error of a whole request, all calls wait."""
+        for call in calls:
+            call.note([error] * len(call.pending))
+        if not is_temporary(error):
+            return
+        expire(self.calls, error)
+        if not all(call.result.done() for call in self.calls):
+            self._paused_until = time.monotonic() + announce_retry(error, self._failed_requests)
+            self._failed_requests += 1
+
+    def _note_results(self, calls: list[Call], results: list[Written | SluiceError]) -> None:
+        """After temporary errors of single records, only their calls wait, and then share a request again."""
+        remaining = iter(results)
+        error = None
+        for call in calls:
+            error = call.note([next(remaining) for _ in call.pending]) or error
+        if not error:
+            return
+        expire(calls, error)
+        if retried := [call for call in calls if not call.result.done()]:
+            retry_at = time.monotonic() + announce_retry(error, retried[0].retries)
+            for call in retried:
+                call.retries += 1
+                call.retry_at = retry_at
+
+    async def _request(self, calls: list[Call]) -> list[Written | SluiceError]:
         """Raises `SluiceError` if the records have no results of their own."""
         path = f"/api/topics/{quote(self._topic, safe='')}/produce"
-        body = body_with(records)
+        body = body_with([call.write.records[index] for call in calls for index in call.pending])
         retry_after = 0.0
         try:
-            response = await self._http.once("POST", path, body, query=self._query)
+            # Otherwise a partition without a leader would hold up the results for all others.
+            response = await self._post(calls, path, body, {"x-wait-for-leader": "false"})
         except SluiceError as error:
             if "offsets" not in error.problem:
                 raise
@@ -279,7 +288,7 @@ class TransactionSender(Sender):
                 self._begin_again()
 
     async def _send_in_parts(self, calls: list[Call]) -> None:
-        """Halves a refused transaction until only the calls with the refused records fail."""
+        """Repeats a refused transaction without the calls to blame. If those are not known, it is halved."""
         parts = [calls]
         failures: dict[Call, Exception] = {}
         while parts:
@@ -290,26 +299,38 @@ class TransactionSender(Sender):
             try:
                 await self._transact(part, unfinished)
             except Exception as error:  # noqa: BLE001 (the calls raise it)
-                if not is_refusal(error):
+                if not isinstance(error, SluiceError) or not is_refusal(error):
                     failures |= dict.fromkeys(unfinished, error)
                     break
-                if len(part) > 1:
-                    middle = len(part) // 2
-                    parts = [part[:middle], part[middle:], *parts]
+                blamed = blamed_calls(part, error) if len(part) > 1 else {part[0]: error}
+                if self._unknown:
+                    failures |= blamed
                 else:
-                    failures[part[0]] = error
+                    for call, own_error in blamed.items():
+                        call.fail(own_error)
+                rest = [call for call in part if call not in blamed]
+                if blamed and ("errors" in error.problem or len(rest) <= MAX_RESENT_CALLS):
+                    parts.insert(0, rest)
+                else:
+                    middle = len(rest) // 2
+                    parts = [rest[:middle], rest[middle:], *parts]
         for call, failure in failures.items():
             # A later refusal does not prove that an earlier attempt has failed. Only a part that is written does.
             call.fail(self._unknown or failure)
 
     async def _transact(self, part: list[Call], unfinished: list[Call]) -> None:
+        """Leaves the calls of the last attempt in `part`."""
         attempt = 0
-        # Calls that are cancelled or have expired are left out, unless their records may be written.
-        while part := [call for call in part if self._unknown or not call.result.done()]:
+        while True:
+            # Calls that are cancelled or have expired are left out, unless their records may be written.
+            if not self._unknown:
+                part[:] = [call for call in part if not call.result.done()]
+            if not part:
+                return
             records = [record for call in part for record in call.write.records]
             body = body_with(records, writer=self._name, sequence=self._sequence)
             try:
-                response = await self._http.once("POST", "/api/transactions", body, query=self._query)
+                response = await self._post(part, "/api/transactions", body)
             except SluiceError as error:
                 if may_be_written(error):
                     self._unknown = error
@@ -317,7 +338,9 @@ class TransactionSender(Sender):
                     self._begin_again()  # Kafka forgets an idle writer.
                     continue
                 if is_temporary(error):
-                    self._expire(unfinished, self._unknown or error, error)
+                    for call in unfinished:
+                        call.note_error(self._unknown or error)
+                    expire(self.calls, error)
                 if not is_temporary(error) or all(call.result.done() for call in unfinished):
                     raise
                 await pause(error, attempt)
@@ -337,28 +360,8 @@ def body_with(records: list[bytes], **fields: object) -> bytes:
     return start + b",".join(records) + b"]}"
 
 
-def current_traceparent() -> str | None:
-    """Identifies the caller's span, if the program uses OpenTelemetry."""
-    get_current_span = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
-    span = get_current_span().get_span_context() if get_current_span else None
-    if not span or not span.is_valid:
-        return None
-    return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
-
-
-def is_refusal(error: Exception) -> bool:
-    """Whether a single record can be the cause."""
-    return isinstance(error, SluiceError) and error.status in (400, 404, 413, 422) and error.code != "topic_not_found"
-
-
-def written(entry: Json) -> Written:
-    return Written(entry.get("partition"), entry.get("offset"), entry.get("timestamp"))
-
-
-def may_be_written(result: Written | SluiceError | None) -> bool:
-    """Whether this is an error after which the record may be stored."""
-    if not isinstance(result, SluiceError):
-        return False
-    # A load balancer can respond with 502, 503 or 504 after it has passed the request on.
-    is_from_balancer = result.code == "http_error" and (result.status or 0) >= 500
-    return is_from_balancer or result.code in ("outcome_unknown", "internal")
+def expire(calls: Iterable[Call], error: SluiceError) -> None:
+    """Ends the waiting calls that have no time for an attempt after this error."""
+    for call in calls:
+        if call.is_late(error) and not call.is_in_flight:
+            call.give_up(f"an earlier call has failed with {error}")

@@ -7,14 +7,15 @@ from dataclasses import dataclass
 from typing import Literal
 
 from ._http import Http, is_temporary, pause, retry_timeout
-from ._types import SluiceError
+from ._types import Json, SluiceError
 
-MAX_RECEIPTS = 1_000
+# The most receipts in each kind of request. A node takes fewer if they have their own reasons.
+MAX_RECEIPTS = {"ack": 1_000, "extend": 1_000, "release": 250, "reject": 250}
 
 
 @dataclass(frozen=True)
 class Action:
-    """What a request does with messages. Only messages with equal actions can share a request."""
+    """What a request does with a message."""
 
     name: Literal["ack", "release", "reject", "extend"]
     reason: str | None = None
@@ -23,7 +24,7 @@ class Action:
 
 
 class ReceiptSender:
-    """Sends one request at a time, until each receipt has a final result. Receipts that wait share the next one."""
+    """The receipts for one kind of request, each until it has a final result. Those that wait share the next request."""
 
     def __init__(
         self,
@@ -69,8 +70,7 @@ class ReceiptSender:
         timeout = self._timeout
         while self._waiting:
             action = next(iter(self._waiting.values()))
-            alike = (receipt for receipt, other in self._waiting.items() if other is action or other == action)
-            receipts = list(itertools.islice(alike, MAX_RECEIPTS))
+            receipts = list(itertools.islice(self._waiting, MAX_RECEIPTS[action.name]))
             try:
                 await self._send(action, receipts, timeout)
             except Exception as error:  # noqa: BLE001 (the worker raises it)
@@ -86,15 +86,30 @@ class ReceiptSender:
             timeout = self._timeout
 
     async def _send(self, action: Action, receipts: list[str], timeout: float) -> None:
-        body = {name: value for name, value in vars(action).items() if name != "name" and value is not None}
-        body["receipts"] = receipts
+        body = {"receipts": receipts, **fields_for([self._waiting[receipt] for receipt in receipts])}
         response = await self._http.once("POST", f"{self._queue_path}/{action.name}", body, timeout=timeout)
         for receipt, result in zip(receipts, response["results"], strict=True):
             if result != "not_confirmed":
                 self.discard(receipt)
                 self._on_result(receipt, result)
             elif receipt in self._waiting:
-                # It moves to the end, so that it cannot hold up other actions.
+                # It moves to the end, so that it cannot hold up the others.
                 self._waiting[receipt] = self._waiting.pop(receipt)
         if "not_confirmed" in response["results"]:
             raise SluiceError({"code": "outcome_unknown", "detail": f"the {action.name} is not confirmed"})
+
+
+def fields_for(actions: list[Action]) -> Json:
+    """Returns the fields of a request besides `receipts`."""
+    match actions[0].name:
+        case "ack":
+            return {}
+        case "extend":
+            return {"visibility_ms": actions[0].visibility_ms}
+        case "reject":
+            return {"reasons": [action.reason for action in actions]}
+        case "release":
+            return {
+                "reasons": [action.reason for action in actions],
+                "delays_ms": [action.delay_ms for action in actions],
+            }

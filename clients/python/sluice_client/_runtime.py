@@ -1,4 +1,4 @@
-"""Event loops and threads that survive a fork, and never prevent the exit."""
+"""Values and threads that survive a fork, and never prevent the exit."""
 
 import asyncio
 import contextlib
@@ -9,8 +9,6 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, Generic, TypeVar
-
-from ._gevent import is_greenlet, run_in_greenlet
 
 T = TypeVar("T")
 
@@ -33,26 +31,6 @@ class PerLoop(Generic[T]):
                     self._values.pop(other, None)
             self._values[loop] = self._create()
         return self._values[loop]
-
-
-class LoopThread:
-    """An event loop on a daemon thread. Under gevent, that thread is a greenlet."""
-
-    def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
-        self.loop.set_default_executor(ThreadPerCall())
-        self.thread = threading.Thread(target=self._run, name="sluice-client", daemon=True)
-
-    def close(self) -> None:
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self.thread.join()
-        self.loop.close()
-
-    def _run(self) -> None:
-        if is_greenlet():
-            run_in_greenlet(self.loop)
-        else:
-            self.loop.run_forever()
 
 
 class ThreadPerCall(ThreadPoolExecutor):

@@ -12,7 +12,8 @@ from typing import Any
 from urllib.parse import quote
 
 from ._handlers import warn_of_blocked_loop
-from ._http import EXIT_TIMEOUT, Http, at_exit, log, pause, poll_wait_ms, repeat
+from ._http import EXIT_TIMEOUT, Http, at_exit, pause, poll_wait_ms, repeat
+from ._log import log
 from ._stop import Stop
 from ._types import ConsumeOptions, Json, Place, Record, RecordError, SluiceError, checked, decode, names, place_of
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ._http import log
+from ._log import log
 
 # Seconds. `timeout`, and launchers that forward Ctrl-C, deliver one signal twice.
 SAME_SIGNAL = 0.5

@@ -1,5 +1,6 @@
 """Follows topics without a group."""
 
+import asyncio
 import itertools
 import json
 import time
@@ -8,7 +9,8 @@ from urllib.parse import quote
 
 import httpx
 
-from ._http import Http, is_temporary, log, pause
+from ._http import Http, is_temporary, pause
+from ._log import log
 from ._stop import Stop
 from ._types import Json, SluiceError, StreamOptions, StreamRecord, checked, decode, names
 
@@ -17,29 +19,42 @@ TIMEOUT = 18.0
 # Seconds. A connection that ends sooner, and has no record, counts as a failed attempt.
 MIN_LIFETIME = 1.0
 
+# The records that have arrived together, or the event of a gap.
+Batch = list[StreamRecord] | Json
+
 
 class Stream:
     def __init__(self, http: Http, stop: Stop, topics: str | Sequence[str], options: StreamOptions) -> None:
         self._stop = stop
-        self._batches = follow(http, topics, {"value_format": "json", **checked(options, StreamOptions)})
+        query: Json = {"value_format": "json", **checked(options, StreamOptions)}
+        self._on_gap = query.pop("on_gap", lambda event: log.warning("the stream has lost records: %s", event))
+        self._batches = follow(http, topics, query)
+        self._reading = asyncio.Lock()
 
-    async def next(self) -> list[StreamRecord] | None:
-        """Returns the records that have arrived together, or `None` at the end."""
+    async def next(self) -> Batch | None:
+        """Returns `None` at the end."""
         if not self._stop.is_set:
-            async with self._stop.interrupts():
+            async with self._reading, self._stop.interrupts():
                 return await anext(self._batches, None)
         return None
 
-    def until_stop(self, records: list[StreamRecord]) -> Iterator[StreamRecord]:
-        for record in records:
+    async def close(self) -> None:
+        self._stop.set()
+        async with self._reading:
+            await self._batches.aclose()
+
+    def until_stop(self, batch: Batch) -> Iterator[StreamRecord]:
+        """Runs on the caller's thread, where `on_gap` can block or call the client."""
+        if isinstance(batch, dict):
+            self._on_gap(batch)
+            return
+        for record in batch:
             if self._stop.is_set:
                 return
             yield record
 
 
-async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[list[StreamRecord], None]:
-    """The event loop closes this generator when it is no longer referenced."""
-    on_gap = query.pop("on_gap", lambda event: log.warning("the stream has lost records: %s", event))
+async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[Batch, None]:
     if "start" in query:
         query["from"] = query.pop("start")
     path = f"/api/topics/{quote(','.join(names(topics)), safe=',')}/stream"
@@ -62,7 +77,7 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
                     if "cursor" in item:
                         query["after"] = item["cursor"]
                     if item["event"] in ("gap", "recreated"):
-                        on_gap(item)
+                        yield item
                     elif item["event"] in ("end", "problem"):
                         ending = item
                 if "until" in query and not ending:

@@ -7,8 +7,9 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from ._handlers import reason_of
-from ._http import EXIT_TIMEOUT, Http, log
+from ._handlers import reason_of, verdict_of
+from ._http import EXIT_TIMEOUT, Http
+from ._log import log
 from ._session import Session
 from ._stop import Stop
 from ._stream import follow
@@ -164,7 +165,7 @@ class Transformer(Session):
         original = await self._read_bytes(place)
         added = {
             "group": self._spec["group_id"],
-            "reason": "rejected" if isinstance(error, Reject) else "failed",
+            "reason": "rejected" if isinstance(verdict_of(error), Reject) else "failed",
             "detail": reason_of(error),
             **place._asdict(),
             **({"timestamp": original.timestamp} if original else {"omitted": "record"}),
@@ -184,9 +185,9 @@ class Transformer(Session):
         query |= {"key_format": "binary", "value_format": "binary"}
         try:
             async with contextlib.aclosing(follow(self._http, topic, query)) as batches:
-                records = await anext(batches, None)
+                first = await anext(batches, None)
         except SluiceError as error:
             if error.code != "offset_out_of_range":
                 raise
             return None
-        return records[0] if records and records[0].offset == offset else None
+        return first[0] if isinstance(first, list) and first[0].offset == offset else None

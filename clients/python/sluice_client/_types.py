@@ -1,6 +1,7 @@
 """Records, options and errors. An option without a comment is the field of the HTTP API with that name."""
 
 import json
+import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,6 +10,8 @@ from typing import Any, Literal, NamedTuple, Required, TypedDict
 Json = dict[str, Any]
 WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
 BYTES = (bytes, bytearray, memoryview)
+CONTAINERS = (dict, list, tuple)
+CLIENT_CLOSED = "the client is closed"
 JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
@@ -41,15 +44,32 @@ class Record:
     value_error: str | None = field(default=None, kw_only=True)
 
 
+@dataclass
+class Abort:
+    """A worker's request that a handler ends early."""
+
+    is_requested: bool = False
+    is_seen: bool = False
+
+
 @dataclass(frozen=True)
 class Message(Record):
     """A message of a queue. Its value has the requested format, or is `None`."""
 
     delivery_count: int
     """How often workers have received it, this time included."""
-    is_aborted: bool = field(default=False, kw_only=True, compare=False)
-    """Becomes `True` when the handler should end early: the message is no longer this worker's, or a time
-    limit has passed. The handler's result is then ignored. An async handler is also cancelled."""
+    replay: str | None = field(default=None, kw_only=True)
+    """The id of the replay that delivers it."""
+    _abort: Abort = field(default_factory=Abort, kw_only=True, compare=False, repr=False)
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the handler should end early: the message is no longer this worker's, or a time limit has passed.
+
+        An async handler is also cancelled. Once a handler has been told in either way, its result is ignored.
+        """
+        self._abort.is_seen = self._abort.is_requested
+        return self._abort.is_seen
 
 
 @dataclass(frozen=True)
@@ -60,10 +80,10 @@ class StreamRecord(Record):
     """A stream with this as `after` continues behind the record."""
 
 
-def fake_message(value: Any = None, **fields: Any) -> Message:
+def fake_message(value: Any = None, *, is_aborted: bool = False, **fields: Any) -> Message:
     """Returns a message, which is also a record, for the test of a handler. `fields` replace the defaults."""
     defaults: Json = {"topic": "test", "partition": 0, "offset": 0, "timestamp": 0, "key": None, "headers": {}}
-    return Message(**{**defaults, "delivery_count": 1, **fields}, value=value)
+    return Message(**{**defaults, "delivery_count": 1, **fields}, value=value, _abort=Abort(is_aborted))
 
 
 class NewRecord(TypedDict, total=False):
@@ -126,8 +146,8 @@ class ProduceOptions(WriteFormats, total=False):
     """Writes all records or none, in a transaction that is safe to retry. By default `False`."""
     resend_unknown: bool
     """Also resends records that may have been written, so they can be stored twice. By default `False`."""
-    retry_ms: int
-    """How long temporary errors are retried. By default 120,000."""
+    retry_ms: float
+    """How long the call can take, with all retries. By default 120,000. With 0, it makes one attempt."""
 
 
 class ConsumeOptions(ReadFormats, total=False):
@@ -156,6 +176,8 @@ class WorkOptions(ReadFormats, total=False):
     """How long a handler can run. It is then aborted, which counts as a failure. By default 30 minutes."""
     stop_timeout_ms: int
     """How long a stop waits for handlers. They are then aborted, which uses no delivery. By default 20,000."""
+    until: Literal["empty"]
+    """Returns when no message of the queue is due, in flight or waiting for a retry. Delayed ones do not count."""
     worker: str
     """The name under which operators see the worker, up to 100 characters. By default `HOST:PID`."""
 
@@ -208,6 +230,13 @@ class ProduceError(SluiceError):
         """The result of each record, in the order of the call."""
 
 
+class ClientClosedError(RuntimeError):
+    """A call of a client that is closed."""
+
+    def __str__(self) -> str:
+        return CLIENT_CLOSED
+
+
 class RecordError(Exception):
     """`consume` or `transform` has failed on this record, which is not committed. `__cause__` says why."""
 
@@ -231,10 +260,10 @@ class RetryLater(Exception):
     This is not a failure, and does not count towards the queue's `max_deliveries`.
     """
 
-    def __init__(self, delay_ms: int) -> None:
-        check_range("delay_ms", delay_ms)
+    def __init__(self, delay_ms: float) -> None:
         super().__init__(delay_ms)
-        self.delay_ms = delay_ms
+        self.delay_ms = math.ceil(delay_ms)
+        check_range("delay_ms", self.delay_ms)
 
 
 # The options that the library uses before a node can check them.
@@ -312,15 +341,30 @@ def encode(record: object) -> Json:
     for part in ("key", "value"):
         if isinstance(fields.get(part), BYTES):
             fields |= {part: b64encode(fields[part]).decode(), f"{part}_encoding": "base64"}
+        elif isinstance(fields.get(part), CONTAINERS):
+            check_names(fields[part])
     headers = record.get("headers") or {}
     if not isinstance(headers, Mapping):
         raise TypeError(f"the headers of a record must be a mapping, not {type(headers).__name__}")
     if headers:
+        check_names(dict(headers))
         binary = {name: b64encode(value).decode() for name, value in headers.items() if isinstance(value, BYTES)}
         fields["headers"] = {**headers, **binary}
         if binary:
             fields["binary_headers"] = list(binary)
     return fields
+
+
+def check_names(container: Iterable[object]) -> None:
+    """Refuses the keys that `json` would turn into text. `1` and `"1"` would even become the same."""
+    if isinstance(container, dict):
+        for name in container:
+            if not isinstance(name, str):
+                raise TypeError(f"the keys of a dict in a record must be text, because JSON would not keep {name!r}")
+        container = container.values()
+    for item in container:
+        if isinstance(item, CONTAINERS):
+            check_names(item)
 
 
 def to_json(value: object) -> bytes:

@@ -12,11 +12,25 @@ from dataclasses import dataclass
 from functools import partial
 from urllib.parse import quote
 
-from ._handlers import HandlerTypeError, reason_of, warn_of_blocked_loop
-from ._http import EXIT_TIMEOUT, Http, at_exit, log, poll_wait_ms
+from ._handlers import HandlerTypeError, reason_of, verdict_of, warn_of_blocked_loop
+from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms
+from ._log import log
 from ._receipts import Action, ReceiptSender
 from ._stop import Stop
-from ._types import Json, Message, Reject, RetryLater, SluiceError, WorkOptions, checked, decode, names, place_of
+from ._types import (
+    Abort,
+    ClientClosedError,
+    Json,
+    Message,
+    Reject,
+    RetryLater,
+    SluiceError,
+    WorkOptions,
+    checked,
+    decode,
+    names,
+    place_of,
+)
 
 # Seconds. A younger request probably gets messages, and would lose them if it were interrupted.
 RECEIVE_GRACE = 1.0
@@ -26,6 +40,8 @@ ABORT_GRACE = 1.0
 CHECK_INTERVAL = 0.1
 # Each handler that the worker has given up on keeps a thread or a task, until it returns.
 MAX_ABANDONED = 1_000
+# With `until`, how long a poll waits before the worker checks whether the queue is empty.
+EMPTY_CHECK_MS = 300
 
 ACK = Action("ack")
 RELEASE_AT_STOP = Action("release", reason="the worker has stopped", delay_ms=0)
@@ -47,6 +63,10 @@ class Job:
     action_after_abort: Action | None = None
     grace: asyncio.TimerHandle | None = None
 
+    @property
+    def abort(self) -> Abort:
+        return self.message._abort
+
     def __str__(self) -> str:
         return str(place_of(self.message))
 
@@ -61,6 +81,10 @@ class Worker:
         self._concurrency: int = request.pop("concurrency", 1)
         self._job_timeout: float = request.pop("job_timeout_ms", 1_800_000) / 1_000
         self._stop_timeout: float = request.pop("stop_timeout_ms", 20_000) / 1_000
+        until = request.pop("until", None)
+        if until not in (None, "empty"):
+            raise ValueError(f'until must be "empty", not {until!r}')
+        self._ends_when_empty = until == "empty"
         self._visibility: float = request["visibility_ms"] / 1_000
         self._topics = names(request.pop("topics")) if "topics" in request else None
         # The topics are named only until the queue exists, because an operator may change them.
@@ -75,6 +99,7 @@ class Worker:
         self._abandoned: set[Job] = set()
         self._has_changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        self._is_closed = False
         # The first error that has ended the worker.
         self.failure: BaseException | None = None
 
@@ -99,6 +124,7 @@ class Worker:
         async with at_exit("finish all messages"):
             for sender in self._endings.values():
                 await sender.flush()
+        self._is_closed = True
         for job in self._held.values():
             log.warning("%s is not finished, and may come again", job)
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -127,12 +153,22 @@ class Worker:
                     return
                 for received in await self._receive(self._room()):
                     self._begin(received, start)
+                if self._ends_when_empty and not self._held and not self._running and await self._is_queue_empty():
+                    return
         except Exception as error:  # noqa: BLE001 (`work` raises it)
             self._fail(error)
 
+    async def _is_queue_empty(self) -> bool:
+        """An empty poll does not prove that: it also follows a change of owner, for example."""
+        async with self._stop.interrupts():
+            queue = await self._http.call("GET", self._path)
+            return all(queue[count] == 0 for count in ("depth", "retrying", "unwritten_dead_letters"))
+        return False
+
     async def _receive(self, count: int) -> list[Json]:
         timeout = self._http.poll_timeout(self._request["visibility_ms"])
-        body = {**self._request, "max_records": count, "timeout_ms": poll_wait_ms(timeout)}
+        wait_ms = EMPTY_CHECK_MS if self._ends_when_empty else poll_wait_ms(timeout)
+        body = {**self._request, "max_records": count, "timeout_ms": wait_ms}
         if self._names_topics:
             body["topics"] = self._topics
         # The end of a job frees the next message of its key, which an interrupted request could lose.
@@ -150,7 +186,8 @@ class Worker:
 
     def _begin(self, received: Json, start: Callable[[Message], Handling]) -> None:
         now = time.monotonic()
-        message = Message(**decode(received, self._request), delivery_count=received["delivery_count"])
+        record = decode(received, self._request)
+        message = Message(**record, delivery_count=received["delivery_count"], replay=received.get("replay"))
         job = Job(message, received["receipt"], received_at=now, renewed_at=now)
         self._held[job.receipt] = job
         if self._stop.is_set:
@@ -166,7 +203,11 @@ class Worker:
     def _on_handled(self, job: Job, handling: Handling) -> None:
         if job in self._abandoned:
             self._abandoned.remove(job)
-        elif job.message.is_aborted:
+            is_done = not job.abort.is_seen and not handling.cancelled() and handling.result() is None
+            if is_done and not self._is_closed:
+                # The node accepts this unless another worker has the message by now.
+                self._end(job, ACK)
+        elif job.abort.is_seen:
             # Even a handler that returns may have left its work half done.
             self._end(job, job.action_after_abort)
         elif handling.cancelled() and all(task.cancelling() for task in self._tasks if not task.done()):
@@ -179,15 +220,19 @@ class Worker:
     def _action_for(self, job: Job, error: BaseException | None) -> Action:
         if error is None:
             return ACK
-        if isinstance(error, Reject):
-            return Action("reject", reason_of(error))
-        if isinstance(error, RetryLater):
-            return Action("release", delay_ms=error.delay_ms)
+        if isinstance(error, ClientClosedError) and self._stop.is_set:
+            return RELEASE_AT_STOP
+        verdict = verdict_of(error)
+        if isinstance(verdict, Reject):
+            return Action("reject", reason_of(verdict))
+        if isinstance(verdict, RetryLater):
+            return Action("release", delay_ms=verdict.delay_ms)
         if isinstance(error, SystemExit | KeyboardInterrupt | HandlerTypeError):
             self._fail(error)
         else:
             log.error("the handler has failed for %s", job, exc_info=error)
-        return Action("release", reason_of(error))
+        # The abort can be the cause, for example if it is part of closing the client.
+        return job.action_after_abort or Action("release", reason_of(error))
 
     def _end(self, job: Job, action: Action | None) -> None:
         if job.grace:
@@ -259,14 +304,15 @@ class Worker:
         job.grace = asyncio.get_running_loop().call_later(ABORT_GRACE, self._abandon, job)
 
     def _abort(self, job: Job, action: Action | None) -> None:
-        """Tells the handler to end. One that has just ended keeps its own result."""
+        """Tells the handler to end. One that has just ended, or never notices, keeps its own result."""
         assert job.handling
         has_ended = job.handling.done() and not job.handling.cancelled()
-        if job.message.is_aborted or has_ended:
+        if job.abort.is_requested or has_ended:
             return
         job.action_after_abort = action
-        object.__setattr__(job.message, "is_aborted", True)  # It is frozen for the program.
+        job.abort.is_requested = True
         if isinstance(job.handling, asyncio.Task):
+            job.abort.is_seen = True
             job.handling.cancel()
 
     def _abandon(self, job: Job) -> None:

@@ -4,11 +4,12 @@ import asyncio
 import json
 import logging
 import re
+import threading
 
 import httpx
 import pytest
-from sluice_client import AsyncClient, RecordError
-from support import Network, forever
+from sluice_client import AsyncClient, Client, RecordError
+from support import Network, forever, wait_until
 
 
 async def test_a_token_function_that_raises_is_a_temporary_error(node, queue, caplog):
@@ -95,3 +96,37 @@ def test_an_async_client_works_in_one_event_loop_after_another(node, topic):
     for number in range(2):
         asyncio.run(client.produce(topic, {"value": number}))
     assert node.values(topic) == [0, 1]
+
+
+def test_a_dropped_client_ends_its_threads(node, topic):
+    before = set(threading.enumerate())
+    Client(node.url).produce(topic, {"value": 0})
+    wait_until(lambda: set(threading.enumerate()) <= before)
+
+
+def test_calls_raise_if_the_thread_of_the_client_dies():
+    async def end_thread(request):
+        raise SystemExit
+
+    with Client(transport=Network(produce=end_thread)) as client:
+        for _ in range(2):
+            with pytest.raises(RuntimeError, match="has died"):
+                client.produce("orders", {"value": 0})
+
+
+def test_a_call_on_the_thread_of_the_client_raises():
+    async def call_again(request):
+        client.produce("orders", {"value": 1})
+
+    with Client(transport=Network(produce=call_again)) as client, pytest.raises(RuntimeError, match="its own thread"):
+        client.produce("orders", {"value": 0})
+
+
+def test_on_gap_runs_on_the_thread_of_the_caller():
+    async def report_gap(request):
+        return httpx.Response(200, text='{"event": "gap"}\n')
+
+    threads = []
+    with Client(transport=Network(stream=report_gap)) as client:
+        list(client.stream("orders", until="end", on_gap=lambda _: threads.append(threading.current_thread())))
+    assert threads == [threading.current_thread()]

@@ -1,13 +1,18 @@
 """Concurrent calls of `produce` share requests, and still succeed or fail alone."""
 
 import asyncio
+import gc
+import json
+import socket
+import threading
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
 from opentelemetry import trace
 from sluice_client import AsyncClient, Client, ProduceError, Written
-from support import Network, forever, until
+from support import DEADLINE, Network, forever, until
 
 
 def produce_each(client, topic, records, **options):
@@ -112,6 +117,8 @@ async def test_calls_are_refused_while_64_mib_are_unfinished(node, topic):
         calls[0].cancel()
         await asyncio.wait(calls[:1])
         assert isinstance(await client.produce(topic, {"value": 1}), Written)
+        for call in calls:
+            call.cancel()
 
 
 async def test_each_record_has_the_trace_context_of_its_call(node, topic):
@@ -139,8 +146,128 @@ def test_all_kinds_of_bytes_are_stored_as_they_are(node, topic):
 
 @pytest.mark.parametrize(
     "record",
-    [{"key": "no value"}, {"value": float("nan")}, {"value": {"nested": b"bytes"}}, {"topic": "other", "value": 1}],
+    [
+        {"key": "no value"},
+        {"value": float("nan")},
+        {"value": {"nested": b"bytes"}},
+        {"topic": "other", "value": 1},
+        {"value": [{1: "a", "1": "b"}]},
+    ],
 )
 def test_a_record_is_refused_rather_than_changed(record):
     with Client() as client, pytest.raises((TypeError, ValueError)):
         client.produce("orders", record)
+
+
+async def test_refused_calls_leave_the_others_in_one_request(node, topic):
+    records = numbered(200)
+    for record in records[::4]:
+        record["timestamp"] = -1
+    network = Network()
+    async with AsyncClient(node.url, transport=network) as client:
+        results = await produce_each(client, topic, records)
+    assert codes(results) == ["invalid_field", None, None, None] * 50
+    assert [error["field"] for error in results[8].problem["errors"]] == ["records[0].timestamp"]
+    assert node.values(topic) == [number for number in range(200) if number % 4]
+    assert len(network.requests) == 2
+
+
+async def test_a_request_that_a_proxy_finds_too_large_is_halved(node, topic):
+    async def limit_size(request):
+        return httpx.Response(413) if len(request.content) > 1_000 else None
+
+    records = numbered(8)
+    records[3]["value"] = "x" * 1_000
+    async with AsyncClient(node.url, transport=Network(produce=limit_size)) as client:
+        assert codes(await produce_each(client, topic, records))[3] == "http_error"
+    assert node.values(topic) == [0, 1, 2, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("partition", ["has no leader", "is silent"])
+async def test_an_unavailable_partition_delays_only_its_keys(node, topic, partition):
+    has_recovered = asyncio.Event()
+
+    async def fail_for_key(request):
+        records = json.loads(request.content)["records"]
+        if has_recovered.is_set() or records[0]["key"] != "stuck":
+            return None
+        if partition == "is silent":
+            await has_recovered.wait()
+        unavailable = {"error": {"code": "kafka_unavailable"}}
+        return httpx.Response(200, json={"offsets": [unavailable] * len(records)})
+
+    network = Network(produce=fail_for_key)
+    async with AsyncClient(node.url, transport=network) as client:
+        first = asyncio.create_task(client.produce(topic, {"key": "stuck", "value": 1}))
+        await until(lambda: network.requests)
+        second = asyncio.create_task(client.produce(topic, {"key": b"stuck", "value": 2}))
+        await client.produce(topic, {"key": "other", "value": 0})
+        has_recovered.set()
+        await asyncio.gather(first, second)
+    assert node.values(topic) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("exactly_once", [False, True])
+async def test_retry_ms_holds_behind_a_silent_node(exactly_once):
+    async with AsyncClient(transport=Network(produce=forever, transactions=forever)) as client:
+        for code in ("outcome_unknown", "unreachable"):
+            with pytest.raises(ProduceError, match=code):
+                await client.produce("orders", {"value": 0}, retry_ms=500, exactly_once=exactly_once)
+
+
+async def test_calls_that_have_timed_out_keep_no_memory():
+    network = Network(produce=forever)
+    async with AsyncClient(transport=network) as client:
+        first = asyncio.create_task(client.produce("orders", {"value": 0}))
+        await until(lambda: network.requests)
+        tracemalloc.start()
+        for _ in range(20):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(client.produce("orders", {"value": "x" * 2**20}), 0.001)
+            with pytest.raises(ProduceError):
+                await client.produce("orders", {"value": "x" * 2**20}, retry_ms=1)
+        gc.collect()
+        held, _ = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        first.cancel()
+    assert held < 10 * 2**20
+
+
+async def test_close_waits_for_unfinished_calls(node, topic):
+    async with AsyncClient(node.url) as client:
+        calls = produce_each(client, topic, numbered(20))
+    assert [result.offset for result in await calls] == list(range(20))
+
+
+def test_close_waits_for_the_call_of_another_thread(node, topic):
+    has_begun = threading.Event()
+
+    async def delay(request):
+        has_begun.set()
+        await asyncio.sleep(0.2)
+
+    with ThreadPoolExecutor() as pool, Client(node.url, transport=Network(produce=delay)) as client:
+        call = pool.submit(client.produce, topic, {"value": 0})
+        assert has_begun.wait(DEADLINE)
+    assert call.result().offset == 0
+
+
+async def test_close_says_which_unfinished_calls_were_sent(monkeypatch):
+    monkeypatch.setattr("sluice_client._async_client.EXIT_TIMEOUT", 0.1)
+    network = Network(produce=forever)
+    async with AsyncClient(transport=network) as client:
+        sent = produce_each(client, "orders", numbered(1))
+        await until(lambda: network.requests)
+        unsent = produce_each(client, "orders", numbered(1))
+    assert codes(await sent + await unsent) == ["outcome_unknown", "unreachable"]
+
+
+async def test_a_frozen_node_gets_no_second_write(node, topic):
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        network = Network()
+        async with AsyncClient([f"http://127.0.0.1:{frozen.getsockname()[1]}", node.url], transport=network) as client:
+            first = asyncio.create_task(client.produce(topic, {"key": "a", "value": 0}))
+            await until(lambda: network.requests)
+            await client.produce(topic, {"key": "b", "value": 1})
+            first.cancel()
+    assert node.values(topic) == [1]

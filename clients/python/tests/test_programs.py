@@ -65,3 +65,23 @@ def test_sigterm_ends_a_worker_whose_handler_hangs(node, queue):
     assert program.returncode == 0
     assert f"aborting {queue}[0]@0: the job has not ended within stop_timeout_ms" in log
     assert node.receive(queue)["delivery_count"] == 1
+
+
+def test_a_log_handler_can_use_the_database_of_django_and_the_client(node, queue):
+    node.write(queue, range(2))
+    logs = next(node.unused_topics)
+    with running(node, queue, "logging_worker.py", logs) as program:
+        assert program.wait(DEADLINE) == 0
+    assert f"the handler has failed for {queue}[0]@0" in node.values(logs)
+
+
+def test_calls_succeed_during_the_exit(node, topic):
+    with running(node, topic, "exiting.py") as program:
+        assert program.wait(DEADLINE) == 0
+    assert node.values(topic) == ["unfinished", "last"]
+
+
+def test_a_child_can_use_the_client_after_a_fork_during_the_first_call(node, topic):
+    with running(node, topic, "forking_early.py") as program:
+        assert program.wait(DEADLINE) == 0
+    assert sorted(node.values(topic)) == ["child", "parent"]

@@ -1,8 +1,10 @@
 """Workers: shared requests, the results of handlers, and time limits."""
 
 import asyncio
+import contextlib
 import contextvars
 import json
+import logging
 import os
 import socket
 import threading
@@ -10,6 +12,7 @@ import time
 
 import httpx
 import pytest
+from opentelemetry import trace
 from sluice_client import AsyncClient, Client, Reject, RetryLater, SluiceError
 from support import DEADLINE, Network, forever, until, wait_until
 
@@ -132,8 +135,8 @@ async def test_a_failure_is_logged_and_left_to_the_backoff_of_the_queue(node, qu
     async with AsyncClient(node.url, transport=network) as client:
         await work_until(client, queue, lambda _: job(), lambda: network.bodies("release"), job_timeout_ms=100)
     release = network.bodies("release")[0]
-    assert "delay_ms" not in release
-    assert reason in release["reason"]
+    assert release["delays_ms"] == [None]
+    assert reason in release["reasons"][0]
     assert f"{queue}[0]@0" in caplog.text
 
 
@@ -144,13 +147,13 @@ async def test_retry_later_uses_no_delivery(node, queue):
 
     def handle(message):
         counts.append(message.delivery_count)
-        raise RetryLater(10) if len(counts) < 3 else Reject("enough")
+        raise RetryLater(9.5) if len(counts) < 3 else Reject("enough")
 
     network = Network()
     async with AsyncClient(node.url, transport=network) as client:
         await work_until(client, queue, handle, lambda: network.bodies("reject"))
     assert counts == [1, 1, 1]
-    assert network.bodies("release")[0]["delay_ms"] == 10
+    assert network.bodies("release")[0]["delays_ms"] == [10]
 
 
 async def test_the_result_finished_is_final(node, queue, caplog):
@@ -220,7 +223,7 @@ def test_a_thread_that_hangs_does_not_hold_up_the_next_job(node, queue, caplog):
 
         client.work(queue, handle, job_timeout_ms=1_000)
     has_ended.set()
-    assert "job_timeout_ms" in network.bodies("release")[0]["reason"]
+    assert "job_timeout_ms" in network.bodies("release")[0]["reasons"][0]
     assert f"the handler of {queue}[0]@0 still runs" in caplog.text
 
 
@@ -293,3 +296,123 @@ def test_a_handler_has_the_context_of_the_caller_and_can_exit(node, queue):
 
     with Client(node.url) as client, pytest.raises(SystemExit, match="7"):
         client.work(queue, handle)
+
+
+async def test_failed_jobs_share_requests_and_keep_their_own_reasons_and_delays(node, queue):
+    node.configure(queue, max_deliveries=1)
+    node.write(queue, range(30))
+    all_running = asyncio.Barrier(30)
+
+    async def handle(message):
+        await all_running.wait()
+        text = f"job {message.value}"
+        raise [RuntimeError(text), Reject(text), RetryLater(600_000 + message.value)][message.value % 3]
+
+    network = Network()
+    async with AsyncClient(node.url, transport=network) as client:
+        await client.work(queue, handle, concurrency=30, until="empty")
+    letters = node.read(f"{queue}.dead-letters")
+    assert len(letters) == 20
+    assert all(letter["headers"]["sluice-detail"].endswith(f"job {letter['value']}") for letter in letters)
+    assert node.http.get(f"/api/queues/{queue}").json()["delayed"] == 10
+    assert len(network.bodies("release") + network.bodies("reject")) < 10
+
+
+@pytest.mark.parametrize(
+    ("errors", "kind", "fields"),
+    [
+        ([RetryLater(1), Reject("no such user")], "reject", {"reasons": ["no such user"]}),
+        ([RetryLater(1), RetryLater(60000.0)], "release", {"delays_ms": [60_000]}),
+        ([Reject(), OSError()], "release", {"delays_ms": [None]}),
+    ],
+)
+async def test_the_tasks_of_a_task_group_can_decide(node, queue, errors, kind, fields):
+    async def fail(error):
+        raise error
+
+    async def handle(message):
+        client.stop()
+        async with asyncio.TaskGroup() as group:
+            for error in errors:
+                group.create_task(fail(error))
+
+    node.write(queue, [0])
+    network = Network()
+    async with AsyncClient(node.url, transport=network) as client:
+        await client.work(queue, handle)
+    assert fields.items() <= network.bodies(kind)[0].items()
+
+
+@pytest.mark.parametrize(
+    ("limit", "logged"), [({"visibility_ms": 1_000}, "aborting"), ({"job_timeout_ms": 1}, "still runs")]
+)
+def test_a_late_handler_that_never_saw_its_abort_is_acknowledged(node, queue, caplog, limit, logged):
+    def handle(message):
+        wait_until(lambda: logged in caplog.text)
+
+    node.write(queue, [0])
+    network = Network(extend=forever)
+    with Client(node.url, transport=network) as client:
+        client.work(queue, handle, until="empty", **limit)
+    assert len(set(receipts(network, "ack"))) == 1
+
+
+async def test_until_empty_waits_for_a_retry_even_if_a_log_handler_raises(node, queue, monkeypatch):
+    # The base class raises `NotImplementedError`.
+    monkeypatch.setattr(logging.getLogger("sluice_client"), "handlers", [logging.Handler()])
+    node.configure(queue, backoff_ms=1_000)
+    node.write(queue, [0])
+    counts = []
+
+    def handle(message):
+        counts.append(message.delivery_count)
+        if len(counts) == 1:
+            raise RuntimeError
+
+    async with AsyncClient(node.url) as client:
+        await client.work(queue, handle, until="empty")
+    assert counts == [1, 2]
+
+
+async def test_the_trace_of_the_producer_continues_in_the_handler(node, queue):
+    traces = []
+
+    def handle(message):
+        traces.append(trace.get_current_span().get_span_context().trace_id)
+
+    def produce():
+        with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(trace_id=5, span_id=7, is_remote=False))):
+            client.produce(queue, [{"value": 0}, {"value": 1, "headers": {"traceparent": b"\xff"}}])
+
+    with Client(node.url) as client:
+        produce()
+        client.work(queue, handle, until="empty")
+        produce()
+    async with AsyncClient(node.url) as async_client:
+        await async_client.work(queue, handle, until="empty")
+    assert traces == [5, 0, 5, 0]
+
+
+async def test_a_replayed_message_has_the_id_of_its_replay(node, queue):
+    node.write(queue, [0])
+    messages = []
+    async with AsyncClient(node.url) as client:
+        await client.work(queue, messages.append, until="empty")
+        replay = {"id": "again", "from": "earliest", "until": "latest"}
+        node.http.post(f"/api/queues/{queue}/replay", json=replay).raise_for_status()
+        await client.work(queue, messages.append, until="empty")
+    assert [message.replay for message in messages] == [None, "again"]
+
+
+def test_a_handler_that_fails_because_the_client_closes_uses_no_delivery(node, queue):
+    def handle(message):
+        threading.Thread(target=client.close).start()
+        while True:
+            client.produce(output, {"value": 0})
+
+    output = next(node.unused_topics)
+    node.write(queue, [0])
+    client = Client(node.url)
+    with contextlib.suppress(RuntimeError):
+        client.work(queue, handle)
+    assert node.receive(queue)["delivery_count"] == 1

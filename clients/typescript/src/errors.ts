@@ -73,6 +73,19 @@ export class RetryLater extends Error {
   }
 }
 
+/**
+ * Returns what a handler has decided about its message, or nothing if it has failed. An `AggregateError`, such as
+ * that of `Promise.any`, counts only if it has no failure. `Reject` wins, and then the longest delay.
+ */
+export function verdictOf(error: unknown): Reject | RetryLater | undefined {
+  if (error instanceof Reject || error instanceof RetryLater) return error;
+  if (!(error instanceof AggregateError)) return;
+  const verdicts = error.errors.map(verdictOf);
+  if (verdicts.includes(undefined)) return;
+  const rank = (verdict: unknown) => (verdict instanceof RetryLater ? verdict.delay_ms : Number.MAX_SAFE_INTEGER);
+  return verdicts.sort((first, second) => rank(second) - rank(first))[0];
+}
+
 /** Causes can form a cycle. */
 const MAX_CAUSES = 5;
 const MAX_REASON_LENGTH = 500;

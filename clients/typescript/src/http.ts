@@ -7,12 +7,15 @@
 
 import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
 import { isWorkerd } from "./runtime.js";
+import { chooseTransport, type Exchange, type OpenResponse, type Transport } from "./transport.js";
 import type { ClientOptions, Json } from "./types.js";
 
 // Node gives up connecting after 10 s. Only then is it certain that a write was not sent, and can be repeated.
 const TIMEOUT_MS = 15_000;
 /** A poll needs time for its commit, however short its session is. */
 const MIN_POLL_TIMEOUT_MS = 3_000;
+/** The least time that a node gets for a request. */
+const MIN_NODE_TIME_MS = 100;
 /** How long the last requests of a consumer or worker may delay its end. */
 export const EXIT_TIMEOUT_MS = 10_000;
 
@@ -33,6 +36,8 @@ export interface Request {
   headers?: { [name: string]: string };
   /** The longest wait for the response, by default that of the client. */
   timeout?: number;
+  /** The node is also asked to respond before this time of `performance.now()`. */
+  neededBy?: number;
   /** The longest wait for the next bytes of its body, by default `timeout`. */
   bodyTimeout?: number;
   /** Lets the node compress the response. For other requests, that would cost more time than it saves. */
@@ -40,10 +45,13 @@ export interface Request {
   signal?: AbortSignal;
 }
 
+type Log = NonNullable<ClientOptions["log"]>;
+
 export class Http {
-  readonly log: NonNullable<ClientOptions["log"]>;
+  readonly log: Log;
   readonly timeout: number;
   private readonly urls: string[];
+  private readonly transport: Transport;
   private current = 0;
   private lastResponding?: number;
 
@@ -56,8 +64,9 @@ export class Http {
     if (!this.urls.length || !this.urls.every((each) => /^https?:/.test(each))) {
       throw new TypeError(`url must be one or more addresses with http:// or https://, not ${url}`);
     }
+    this.transport = chooseTransport(options.fetch);
     this.timeout = options.timeout_ms ?? TIMEOUT_MS;
-    this.log = options.log ?? ((message, ...cause) => console.warn(`sluice: ${message}`, ...cause));
+    this.log = options.log ? withoutErrors(options.log) : logToConsole;
   }
 
   /** Leaves time for several retries before a session or a message with this lifetime expires. */
@@ -94,17 +103,14 @@ export class Http {
     signal?.addEventListener("abort", abort);
     let isComplete = false;
     try {
-      const response = await inTime(
-        (this.options.fetch ?? fetch)(url, { method, headers, body, signal: attempt.signal }),
-      );
+      const response = await inTime(this.transport(url, { method, headers, body, signal: attempt.signal }));
       this.lastResponding = node;
-      if (!response.ok) throw errorOf(response, await inTime(response.text()));
-      const reader = response.body?.getReader();
+      if (response.status < 200 || response.status > 299) throw errorOf(response, await inTime(readText(response)));
       const decoder = new TextDecoder();
-      while (reader) {
-        const chunk = await inTime(reader.read(), bodyTimeout);
-        if (chunk.done) break;
-        yield decoder.decode(chunk.value, { stream: true });
+      for (;;) {
+        const chunk = await inTime(response.read(), bodyTimeout);
+        if (!chunk) break;
+        yield decoder.decode(chunk, { stream: true });
       }
       isComplete = true;
     } catch (error) {
@@ -117,12 +123,16 @@ export class Http {
   }
 
   /**
-   * Must be awaited before a write that cannot be repeated. workerd reports a refused connection in the same way as
-   * a lost response, so there a node first gets a request without an effect.
+   * Whether a write that cannot be repeated needs `checkNode` first. workerd reports a refused connection in the same
+   * way as a lost response.
    */
-  async checkNode(): Promise<void> {
-    if (!isWorkerd || this.urls.length === 1 || this.lastResponding === this.current) return;
-    await this.once("GET", "/livez", {}).catch((error) => {
+  get isNodeInDoubt(): boolean {
+    return isWorkerd && this.urls.length > 1 && this.lastResponding !== this.current;
+  }
+
+  /** Throws `unreachable` unless the current node responds to a request without an effect. */
+  async checkNode(timeout?: number): Promise<void> {
+    await this.once("GET", "/livez", { timeout }).catch((error) => {
       if (isTemporary(error)) throw new SluiceError({ code: "unreachable", detail: error.problem.detail });
     });
   }
@@ -156,10 +166,15 @@ export class Http {
     }
   }
 
-  async pause(error: SluiceError, attempt: number, signal?: AbortSignal): Promise<void> {
+  /** Logs the backoff before the next attempt, and returns it in milliseconds. */
+  announceRetry(error: SluiceError, attempt: number): number {
     const ms = Math.max(error.retry_after_ms, Math.min(100 * 2 ** attempt, 5_000)) * (1 + Math.random() / 2);
     this.log(`trying again in ${(ms / 1_000).toFixed(1)} s after ${error.message}`);
-    await sleep(ms, signal);
+    return ms;
+  }
+
+  pause(error: SluiceError, attempt: number, signal?: AbortSignal): Promise<void> {
+    return sleep(this.announceRetry(error, attempt), signal);
   }
 
   /** Sends a request at this interval until the result is called. */
@@ -188,20 +203,35 @@ export class Http {
     });
   }
 
-  private async headers({ body, headers, isBulkRead, signal }: Request, timeout: number): Promise<HeadersInit> {
+  private async headers(request: Request, timeout: number): Promise<Exchange["headers"]> {
+    const { body, headers, isBulkRead, signal, neededBy = Infinity } = request;
     const source = this.options.token;
     const token = typeof source === "function" ? await callTokenFunction(source, this.timeout, signal) : source;
     // The error of `fetch` would have the token.
     if (token && /[^ -~]/.test(token)) throw new TypeError("the token has characters that HTTP does not allow");
+    const timeLeft = Math.min(timeout, Math.max(neededBy - performance.now(), MIN_NODE_TIME_MS));
     return {
       accept: "application/json",
       ...headers,
-      "x-request-timeout-ms": `${Math.ceil(timeout - Math.min(timeout / 4, 2_000))}`,
+      "x-request-timeout-ms": `${Math.ceil(timeLeft - Math.min(timeLeft / 4, 2_000))}`,
       ...(!isBulkRead && { "accept-encoding": "identity" }),
       ...(body && { "content-type": "application/json" }),
       ...(token && { authorization: `Bearer ${token}` }),
     };
   }
+}
+
+const logToConsole: Log = (message, ...cause) => console.warn(`sluice: ${message}`, ...cause);
+
+/** A log function that throws or rejects must not keep a job or a retry from going on. */
+function withoutErrors(log: Log): Log {
+  return async (message, ...cause) => {
+    try {
+      await log(message, ...cause);
+    } catch (error) {
+      logToConsole(`the log function has failed for: ${message}`, error);
+    }
+  };
 }
 
 const blockedWarning = (ms: number) =>
@@ -229,9 +259,9 @@ async function callTokenFunction(source: () => string | Promise<string>, timeout
   }
 }
 
-/** Whether `fetch` has failed before it had a connection. Browsers and workerd do not tell. */
+/** Whether a request has failed before it had a connection. Browsers and workerd do not tell. */
 function isUnsent(error: Json): boolean {
-  // Bun has no `cause`.
+  // Bun and `node:http` have no `cause`.
   const cause = error?.cause ?? error;
   // Node has one error for each address of a name.
   if (cause?.errors?.length) return cause.errors.every(isUnsent);
@@ -240,14 +270,22 @@ function isUnsent(error: Json): boolean {
   return String(cause?.message).includes("): client error (Connect): ");
 }
 
-function errorOf({ status, headers }: Response, text: string): SluiceError {
+async function readText(response: OpenResponse): Promise<string> {
+  const decoder = new TextDecoder();
+  let text = "";
+  for (let chunk = await response.read(); chunk; chunk = await response.read())
+    text += decoder.decode(chunk, { stream: true });
+  return text;
+}
+
+function errorOf({ status, retryAfter }: OpenResponse, text: string): SluiceError {
   let problem = { code: "http_error", detail: `${status} ${text.slice(0, 200)}` };
   try {
     if (JSON.parse(text).type.startsWith("urn:sluice:")) problem = JSON.parse(text);
   } catch {
     // The response is that of a proxy.
   }
-  return new SluiceError({ ...problem, status }, Number(headers.get("retry-after")) * 1_000 || 0);
+  return new SluiceError({ ...problem, status }, Number(retryAfter) * 1_000 || 0);
 }
 
 /** Ends early, without an error, if the signal is aborted. */

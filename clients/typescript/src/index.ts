@@ -1,4 +1,4 @@
-/** A client for Sluice, the HTTP proxy for Apache Kafka. It needs only `fetch`. */
+/** A client for Sluice, the HTTP proxy for Apache Kafka. It has no dependencies. */
 
 export { Client } from "./client.js";
 export { ProduceError, RecordError, Reject, RetryLater, SluiceError } from "./errors.js";

@@ -3,8 +3,8 @@
 import type * as types from "./types.js";
 
 const ANY = "any";
-/** A range is for options that a request does not carry unchanged, so that the node cannot check them. */
-type Rule = typeof ANY | { min: number; max: number };
+/** A range or a list is for options that a request does not carry unchanged, so that the node cannot check them. */
+type Rule = typeof ANY | { min: number; max: number } | string[];
 type Rules<Options> = { [Name in keyof Required<Options>]: Rule };
 
 const READ: Rules<types.ReadOptions> = {
@@ -29,7 +29,13 @@ export const WRITE: Rules<types.WriteFormats> = {
   value_message_type: ANY,
   compression: ANY,
 };
-export const PRODUCE: Rules<types.ProduceOptions> = { ...WRITE, exactly_once: ANY, resend_unknown: ANY, retry_ms: ANY };
+export const PRODUCE: Rules<types.ProduceOptions> = {
+  ...WRITE,
+  exactly_once: ANY,
+  resend_unknown: ANY,
+  retry_ms: ANY,
+  signal: ANY,
+};
 export const CONSUME: Rules<types.ConsumeOptions> = {
   ...READ,
   group: ANY,
@@ -52,6 +58,7 @@ export const WORK: Rules<types.WorkOptions> = {
   visibility_ms: ANY,
   job_timeout_ms: { min: 1, max: 43_200_000 },
   stop_timeout_ms: { min: 0, max: 43_200_000 },
+  until: ["empty"],
   worker: ANY,
 };
 export const STREAM: Rules<types.StreamOptions> = {
@@ -79,7 +86,10 @@ export function check(options: object, rules: { [name: string]: Rule }): void {
     }
     const rule = rules[name] as Rule;
     if (rule === ANY || value === undefined) continue;
-    if (!Number.isInteger(value) || value < rule.min || value > rule.max) {
+    if (Array.isArray(rule)) {
+      if (!rule.includes(value))
+        throw new RangeError(`${name} must be "${rule.join('" or "')}", not ${JSON.stringify(value)}`);
+    } else if (!Number.isInteger(value) || value < rule.min || value > rule.max) {
       throw new RangeError(`${name} must be an integer from ${rule.min} to ${rule.max}, not ${JSON.stringify(value)}`);
     }
   }

@@ -4,12 +4,15 @@ import { SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
 import { nextTurn } from "./runtime.js";
 
-const MAX_RECEIPTS = 1_000;
+/** The most receipts in each kind of request. A node takes fewer if they have their own reasons. */
+const MAX_RECEIPTS = { ack: 1_000, extend: 1_000, release: 250, reject: 250 };
 
-/** The last part of the path of a request, and the fields of its body besides `receipts`. */
+/** What a request does with a message. `name` is the last part of its path. */
 export interface Action {
   name: "ack" | "release" | "reject" | "extend";
-  fields?: object;
+  reason?: string;
+  delay_ms?: number;
+  visibility_ms?: number;
 }
 
 export type ReceiptResult = "confirmed" | "expired" | "finished" | "not_confirmed";
@@ -30,13 +33,11 @@ export interface ReceiptSettings {
 interface Entry {
   receipt: string;
   action: Action;
-  /** Equal for entries that can share a request. */
-  key: string;
   deadline: number;
   resolve: (result: ReceiptResult) => void;
 }
 
-/** Sends one request at a time. The receipts that arrive meanwhile share the next one, if they have the same action. */
+/** The receipts for one kind of request. Those that arrive during a request share the next one. */
 export class ReceiptSender {
   private waiting: Entry[] = [];
   private isSending = false;
@@ -47,10 +48,9 @@ export class ReceiptSender {
   ) {}
 
   send(receipt: string, action: Action): Promise<ReceiptResult> {
-    const key = JSON.stringify(action);
     const deadline = performance.now() + this.settings.retryMs;
     return new Promise((resolve) => {
-      this.waiting.push({ receipt, action, key, deadline, resolve });
+      this.waiting.push({ receipt, action, deadline, resolve });
       if (!this.isSending) void this.sendWaiting();
     });
   }
@@ -60,8 +60,8 @@ export class ReceiptSender {
     let attempt = 0;
     while (this.waiting.length) {
       await nextTurn();
-      const { action, key } = this.waiting[0] as Entry;
-      const entries = this.take(key);
+      const { action } = this.waiting[0] as Entry;
+      const entries = this.waiting.splice(0, MAX_RECEIPTS[action.name]);
       const unconfirmed = await this.post(action, entries);
       if (!unconfirmed.length) {
         attempt = 0;
@@ -74,21 +74,10 @@ export class ReceiptSender {
     this.isSending = false;
   }
 
-  private take(key: string): Entry[] {
-    const taken: Entry[] = [];
-    const others: Entry[] = [];
-    for (const entry of this.waiting) {
-      if (entry.key === key && taken.length < MAX_RECEIPTS) taken.push(entry);
-      else others.push(entry);
-    }
-    this.waiting = others;
-    return taken;
-  }
-
   /** Returns the entries that must be sent again, and resolves the others. */
   private async post(action: Action, entries: Entry[]): Promise<Entry[]> {
     const { path, timeout, signal, onError } = this.settings;
-    const body = { ...action.fields, receipts: entries.map((entry) => entry.receipt) };
+    const body = { ...fieldsFor(action, entries), receipts: entries.map((entry) => entry.receipt) };
     const unconfirmed: Entry[] = [];
     try {
       const { results } = await this.http.call("POST", `${path}/${action.name}`, { body, timeout, signal });
@@ -102,4 +91,13 @@ export class ReceiptSender {
     }
     return unconfirmed;
   }
+}
+
+/** Returns the fields of a request besides `receipts`. */
+function fieldsFor({ name, visibility_ms }: Action, entries: Entry[]): object {
+  if (name === "ack") return {};
+  if (name === "extend") return { visibility_ms };
+  const reasons = entries.map(({ action }) => action.reason || null);
+  if (name === "reject") return { reasons };
+  return { reasons, delays_ms: entries.map(({ action }) => action.delay_ms ?? null) };
 }

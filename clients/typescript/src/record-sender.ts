@@ -1,69 +1,94 @@
+import { type Call, expire, type Result, written } from "./call.js";
 import { isTemporary, mayBeWritten, SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
 import { bodyWith } from "./records.js";
-import { type Call, halves, isRefusal, Sender, written } from "./sender.js";
-import { inContextOf } from "./trace.js";
-import type { Json, Written } from "./types.js";
+import { blamedCalls, isRefusal } from "./refusals.js";
+import { Sender, SHARED_RECORDS, SLOW_REQUEST_MS } from "./sender.js";
+import type { Json } from "./types.js";
 
-type Result = Written | SluiceError;
+/** Without this, a partition without a leader would hold up the results for all others. */
+const HEADERS = { "x-wait-for-leader": "false" };
 
 /** Writes without transactions, so that each record has its own result. */
 export class RecordSender extends Sender {
-  private failedAttempts = 0;
+  protected readonly maxOpenRequests = 4;
+  private failedRequests = 0;
 
   constructor(
-    private readonly http: Http,
+    http: Http,
     private readonly topic: string,
     private readonly query: object,
     private readonly resendsUnknown: boolean,
   ) {
-    super();
+    super(http);
   }
 
   protected async send(calls: Call[]): Promise<void> {
-    const error = await this.attempt(calls);
-    if (!error) {
-      this.failedAttempts = 0;
-      return;
-    }
-    // Newer calls join the retry, so that they still get through while one partition is unavailable.
-    this.waiting.unshift(...calls.filter((call) => !call.isSettled));
-    this.expireWaiting(error);
-    if (this.waiting.length) await this.http.pause(error, this.failedAttempts++);
-  }
-
-  /** Returns a temporary error, if there was one. Halves a refused request until only the calls to blame fail. */
-  private async attempt(calls: Call[]): Promise<SluiceError | undefined> {
-    const records = calls.flatMap((call) => call.pending.map((index) => call.records[index] as string));
-    let results: Result[];
     try {
-      results = await inContextOf(calls, () => this.post(records));
+      // If the node itself is why the other requests are slow, these calls would be lost with them.
+      if (this.openRequests.size > 1) await this.http.checkNode(SLOW_REQUEST_MS);
+      else if (this.http.isNodeInDoubt) await this.http.checkNode();
+      // A call that has ended meanwhile was reported as not sent.
+      if (calls.some((call) => call.isSettled)) return;
+      this.noteResults(calls, await this.request(calls));
+      this.failedRequests = 0;
+      this.maxCalls = Math.min(2 * this.maxCalls, SHARED_RECORDS);
     } catch (error) {
       if (!(error instanceof SluiceError)) throw error;
-      if (isRefusal(error) && calls.length > 1) {
-        const [first, second] = halves(calls);
-        return (await this.attempt(first)) ?? this.attempt(second);
-      }
-      results = records.map(() => error);
+      if (isRefusal(error) && calls.length > 1) this.isolateRefused(calls, error);
+      else this.failOrPause(calls, error);
     }
-    if (results.some((result) => !(result instanceof SluiceError))) this.failedAttempts = 0;
+  }
+
+  private isolateRefused(calls: Call[], error: SluiceError): void {
+    for (const call of calls) call.isInFlight = false;
+    const blamed = blamedCalls(calls, error);
+    for (const [call, ownError] of blamed) this.applyError(call, ownError);
+    // Smaller requests follow, until only the call with the refused record fails.
+    if (!blamed.size) this.maxCalls = calls.length >> 1;
+  }
+
+  /** After a temporary error of a whole request, all calls wait. */
+  private failOrPause(calls: Call[], error: SluiceError): void {
+    for (const call of calls) this.applyError(call, error);
+    if (!isTemporary(error)) return;
+    expire(this.calls, error);
+    if ([...this.calls].every((call) => call.isSettled)) return;
+    this.pausedUntil = performance.now() + this.http.announceRetry(error, this.failedRequests++);
+  }
+
+  /** After temporary errors of single records, only their calls wait, and then share a request again. */
+  private noteResults(calls: Call[], results: Result[]): void {
     let start = 0;
     for (const call of calls) {
       const end = start + call.pending.length;
       this.applyResults(call, results.slice(start, end));
       start = end;
     }
-    return results.find(isTemporary);
+    const error = results.find(isTemporary);
+    if (!error) return;
+    expire(calls, error);
+    const retried = calls.filter((call) => !call.isSettled);
+    if (!retried[0]) return;
+    const retryAt = performance.now() + this.http.announceRetry(error, retried[0].retries);
+    for (const call of retried) {
+      call.retries++;
+      call.retryAt = retryAt;
+    }
   }
 
   /** Throws if the response does not have a result for each record. */
-  private async post(records: string[]): Promise<Result[]> {
-    const resultsOf = (entries: Json[], retry_after_ms = 0) =>
-      entries.map((entry) => (entry.error ? new SluiceError(entry.error, retry_after_ms) : written(entry)));
+  private async request(calls: Call[]): Promise<Result[]> {
+    const records = calls.flatMap((call) => call.pending.map((index) => call.records[index] as string));
+    const resultsOf = (entries: Json[], retry_after_ms = 0) => {
+      if (entries?.length !== records.length) {
+        throw new SluiceError({ code: "outcome_unknown", detail: "the response lacks a result for each record" });
+      }
+      return entries.map((entry) => (entry.error ? new SluiceError(entry.error, retry_after_ms) : written(entry)));
+    };
     const path = `/api/topics/${encodeURIComponent(this.topic)}/produce`;
-    await this.http.checkNode();
     try {
-      const response = await this.http.once("POST", path, { body: bodyWith(records), query: this.query });
+      const response = await this.post(calls, path, { body: bodyWith(records), query: this.query, headers: HEADERS });
       return resultsOf(response.offsets);
     } catch (error) {
       if (!(error instanceof SluiceError && Array.isArray(error.problem.offsets))) throw error;
@@ -71,7 +96,12 @@ export class RecordSender extends Sender {
     }
   }
 
+  private applyError(call: Call, error: SluiceError): void {
+    this.applyResults(call, Array(call.pending.length).fill(error));
+  }
+
   private applyResults(call: Call, results: Result[]): void {
+    call.isInFlight = false;
     const retried: number[] = [];
     for (const [position, index] of call.pending.entries()) {
       const result = results[position] as Result;

@@ -4,6 +4,8 @@ import type { Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders 
 
 /** How many bytes `toBase64` passes as the arguments of one call. */
 const CHUNK_BYTES = 8_192;
+const KEY_DECODER = new TextDecoder();
+const RECORD_FIELDS = ["topic", "key", "value", "headers", "partition", "timestamp", "delay_ms"];
 
 function fromBase64(text: string): Uint8Array {
   const characters = atob(text);
@@ -66,7 +68,25 @@ export const typeOf = (value: unknown) => Object.prototype.toString.call(value).
  * @throws {TypeError} for anything that would not be stored as it is.
  */
 export function encodeAll(records: NewRecord | readonly NewRecord[], traceHeaders?: RecordHeaders): string[] {
-  return (Array.isArray(records) ? records : [records]).map((record) => encode(record, traceHeaders));
+  // Unlike `map`, this visits the holes of an array.
+  return Array.from(Array.isArray(records) ? records : [records], (record) => encode(record, traceHeaders));
+}
+
+/** The key of a record, its partition, or `null` for neither. Records that share one must keep their order. */
+export type OrderingKey = string | number | null;
+
+export function orderingKeys({ partition, key = null }: NewRecord): OrderingKey[] {
+  const keys: OrderingKey[] = [];
+  if (typeof partition === "number") keys.push(partition);
+  if (key !== null) keys.push(textOfKey(key));
+  return keys.length ? keys : [null];
+}
+
+/** Different bytes can have the same text, which only keeps more records in order. */
+function textOfKey(key: unknown): string {
+  if (typeof key === "string") return key;
+  const bytes = asBytes(key);
+  return bytes ? KEY_DECODER.decode(bytes) : JSON.stringify(key);
 }
 
 /** Returns the body of a request with encoded records and other fields. */
@@ -79,7 +99,10 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
   if (typeOf(record) !== "Object") {
     throw new TypeError(`expected a record such as { value: 1 }, or an array of records, not ${typeOf(record)}`);
   }
+  if ("toJSON" in record) throw new TypeError("a record must not have toJSON, but its key and its value can");
+  // The spread alone would miss the getters of a class. It keeps unknown fields, so that the node refuses them.
   const fields: Json = { ...record };
+  for (const name of RECORD_FIELDS) if (name in record) fields[name] = (record as Json)[name];
   if (fields.value === undefined) throw new TypeError("the value of a record is undefined. For a tombstone, pass null");
   for (const part of ["key", "value"]) {
     const bytes = asBytes(fields[part]);
@@ -89,7 +112,7 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
   }
   const headers = record.headers ?? {};
   if (typeOf(headers) !== "Object") throw new TypeError(`headers must be a plain object, not ${typeOf(headers)}`);
-  if (traceHeaders && !headers.traceparent) fields.headers = { ...headers, ...traceHeaders };
+  if (traceHeaders && headers.traceparent === undefined) fields.headers = { ...headers, ...traceHeaders };
   for (const [name, value] of Object.entries(headers)) {
     const bytes = asBytes(value);
     if (!bytes) continue;

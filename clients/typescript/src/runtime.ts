@@ -10,6 +10,8 @@ export const isWorkerd = globals.navigator?.userAgent === "Cloudflare-Workers";
 /** The `process` of Node, Bun or Deno. */
 export const nodeProcess: Json = !isWorkerd && globals.process?.versions?.node ? globals.process : undefined;
 
+export const isNode = Boolean(nodeProcess) && !globals.Bun && !globals.Deno;
+
 /** Returns the name of this machine without its domain. */
 export function hostName(): string {
   try {

@@ -1,123 +1,123 @@
 /** Lets concurrent calls of `produce` share requests. */
 
-import { ProduceError, SluiceError } from "./errors.js";
+import type { Call } from "./call.js";
+import type { Http, Request } from "./http.js";
+import type { OrderingKey } from "./records.js";
 import { nextTurn } from "./runtime.js";
-import type { TraceContext } from "./trace.js";
-import type { Written } from "./types.js";
+import { inContextOf } from "./trace.js";
+import type { Json } from "./types.js";
 
 /** Calls share a request up to these sizes, which are far below the limits of a node. */
 const SHARED_LENGTH = 500_000;
-const SHARED_RECORDS = 2_000;
+export const SHARED_RECORDS = 2_000;
+/** After this time, calls with other keys no longer wait for a request. It may be waiting for a dead broker. */
+export const SLOW_REQUEST_MS = 1_000;
+/** The time between two checks whether the calls that are held back can be sent. */
+const HELD_INTERVAL_MS = 100;
 
-/** One call of `produce`. */
-export class Call {
-  /** The length of the JSON of its records. */
-  readonly length: number;
-  /** The result of the last attempt for each record. It is empty before the first one. */
-  readonly results: (Written | SluiceError)[] = [];
-  /** The indexes of the records that must still be sent. */
-  pending: number[];
-  isSettled = false;
-  readonly promise: Promise<Written[]>;
-  private resolve!: (results: Written[]) => void;
-  private reject!: (error: unknown) => void;
-
-  constructor(
-    readonly records: string[],
-    /** When its retries end, by `performance.now()`. */
-    readonly deadline: number,
-    readonly context: TraceContext,
-  ) {
-    this.length = records.reduce((sum, record) => sum + record.length, 0);
-    this.pending = records.map((_, index) => index);
-    this.promise = new Promise((resolve, reject) => {
-      this.resolve = resolve;
-      this.reject = reject;
-    });
-  }
-
-  /** Whether it has no time for another attempt after this error. */
-  isLate(error: SluiceError): boolean {
-    return performance.now() + error.retry_after_ms >= this.deadline;
-  }
-
-  settle(results = this.results): void {
-    this.isSettled = true;
-    if (results.some((result) => result instanceof SluiceError)) this.reject(new ProduceError(results));
-    else this.resolve(results as Written[]);
-  }
-
-  /** Gives all records this error. */
-  fail(cause: unknown): void {
-    this.isSettled = true;
-    this.reject(cause instanceof SluiceError ? new ProduceError(this.records.map(() => cause)) : cause);
-  }
+/** A request that has its keys until it ends, even if its calls end earlier. */
+interface OpenRequest {
+  keys: OrderingKey[];
 }
 
 /**
- * The calls with one topic and the same options. One request is in flight at a time, which keeps their order. The
- * calls that arrive meanwhile share the next one.
+ * The calls with one topic and the same options. Those that arrive during a request share the next one. A call is
+ * never sent while an earlier one with one of its ordering keys is in another request, or waits for a retry.
  */
 export abstract class Sender {
-  protected waiting: Call[] = [];
+  /** The unfinished calls, in their order. */
+  protected readonly calls = new Set<Call>();
+  protected abstract readonly maxOpenRequests: number;
+  protected maxCalls = SHARED_RECORDS;
+  protected pausedUntil = 0;
+  protected readonly openRequests = new Set<OpenRequest>();
+  private heldKeys = new Set<OrderingKey>();
+  private wake = () => {};
+
+  constructor(protected readonly http: Http) {}
 
   add(call: Call): void {
-    this.waiting.push(call);
+    this.calls.add(call);
+    if (!this.isHeld(call)) this.wake();
   }
 
-  /** Sends until no call waits, and then calls `onIdle` at once. */
+  remove(call: Call): void {
+    this.calls.delete(call);
+  }
+
+  /** Sends until nothing is left, and then calls `onIdle` at once. */
   async run(onIdle: () => void): Promise<void> {
-    while (this.waiting.length) {
-      const calls = this.takeCalls();
-      try {
-        await this.send(calls);
-      } catch (error) {
-        for (const call of calls) call.fail(error);
-      }
+    while (this.calls.size || this.openRequests.size) {
+      const calls = this.nextCalls();
+      if (calls.length) await waitAtMost(SLOW_REQUEST_MS, this.sendOrFail(calls));
+      else await waitAtMost(HELD_INTERVAL_MS, this.nextChange());
       await nextTurn();
     }
     onIdle();
   }
 
-  /** Settles each call, or puts it back into `waiting`. */
+  /** Calls that are not settled afterwards are sent again. */
   protected abstract send(calls: Call[]): Promise<void>;
 
-  /** Fails the waiting calls that have no time for an attempt after this error. */
-  protected expireWaiting(error: SluiceError): void {
-    const detail = `not sent, because of an earlier call's ${error.message}`;
-    const unsent = new SluiceError({ code: "unreachable", detail });
-    for (const call of this.waiting.filter((each) => each.isLate(error))) {
-      if (call.results.length) call.settle();
-      else call.fail(unsent);
-    }
-    this.waiting = this.waiting.filter((call) => !call.isSettled);
+  /** The calls stay in flight until the subclass notes their results, because a signal can abort them at any `await`. */
+  protected post(calls: Call[], path: string, request: Request): Promise<Json> {
+    for (const call of calls) call.isInFlight = true;
+    const neededBy = Math.max(...calls.map((call) => call.times.endsAt));
+    return inContextOf(calls, () => this.http.once("POST", path, { ...request, neededBy }));
   }
 
-  private takeCalls(): Call[] {
-    let count = 0;
+  private async sendOrFail(calls: Call[]): Promise<void> {
+    const request = { keys: calls.flatMap((call) => call.pendingKeys) };
+    this.openRequests.add(request);
+    try {
+      await this.send(calls);
+    } catch (error) {
+      for (const call of calls) call.fail(error);
+    }
+    this.openRequests.delete(request);
+    this.wake();
+  }
+
+  private nextChange(): Promise<void> {
+    return new Promise((resolve) => {
+      this.wake = resolve;
+    });
+  }
+
+  private isHeld(call: Call): boolean {
+    return this.heldKeys.size > 0 && call.pendingKeys.some((key) => this.heldKeys.has(key));
+  }
+
+  /** Chooses the calls for the next request, if one can begin. */
+  private nextCalls(): Call[] {
+    const now = performance.now();
+    if (now < this.pausedUntil || this.openRequests.size >= this.maxOpenRequests) return [];
+    this.heldKeys = new Set([...this.openRequests].flatMap((request) => request.keys));
+    const calls: Call[] = [];
     let length = 0;
     let records = 0;
-    for (const call of this.waiting) {
+    for (const call of this.calls) {
+      if (call.isSettled) continue;
+      if (now < call.retryAt || this.isHeld(call)) {
+        for (const key of call.pendingKeys) this.heldKeys.add(key);
+        continue;
+      }
       length += call.length;
-      records += call.records.length;
-      if (count > 0 && (length > SHARED_LENGTH || records > SHARED_RECORDS)) break;
-      count++;
+      records += call.pending.length;
+      const isFull = length > SHARED_LENGTH || records > SHARED_RECORDS || calls.length === this.maxCalls;
+      if (calls.length && isFull) break;
+      calls.push(call);
     }
-    return this.waiting.splice(0, count);
+    return calls;
   }
 }
 
-/** Whether a request was refused as a whole, and the records of only one of its calls may be to blame. */
-export function isRefusal(error: unknown): error is SluiceError {
-  if (!(error instanceof SluiceError)) return false;
-  return [400, 413, 422].includes(error.status ?? 0) || error.code === "partition_not_found";
-}
-
-export function halves(calls: Call[]): [first: Call[], second: Call[]] {
-  const middle = calls.length >> 1;
-  return [calls.slice(0, middle), calls.slice(middle)];
-}
-
-export function written({ partition = null, offset = null, timestamp = null }): Written {
-  return { partition, offset, timestamp };
+function waitAtMost(ms: number, event: Promise<void>): Promise<void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, ms);
+    void event.then(() => {
+      clearTimeout(timer);
+      resolve();
+    });
+  });
 }

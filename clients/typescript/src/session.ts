@@ -3,6 +3,7 @@ import { EXIT_TIMEOUT_MS, type Http, pollWait, type Request, randomHex } from ".
 import { decode, nameOf, type Place, placeOf } from "./records.js";
 import { hostName, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
+import { handleInTrace } from "./trace.js";
 import type { ConsumeOptions, Json, KafkaRecord } from "./types.js";
 
 /** The time between two commits during slow work. */
@@ -79,7 +80,7 @@ export class Session {
       const place = placeOf(record);
       let result: Json;
       try {
-        result = await handler(record);
+        result = await handleInTrace(handler, record);
       } catch (cause) {
         this.failedAt = place;
         throw new RecordError(place, cause);

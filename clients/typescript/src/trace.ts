@@ -1,10 +1,12 @@
-/** Keeps the OpenTelemetry context of each call, although calls share requests. */
+/** Carries the OpenTelemetry context from each call of `produce` to the handlers of its records. */
 
 import type { Json, RecordHeaders } from "./types.js";
 
 // All copies of `@opentelemetry/api` 1.x find each other by these symbols, so the library needs no dependency.
 const API = Symbol.for("opentelemetry.js.api.1");
 const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
+
+const TRACE_HEADERS = ["traceparent", "tracestate"];
 
 const api = (): Json => (globalThis as Json)[API];
 
@@ -18,7 +20,7 @@ export function traceHeaders(context: TraceContext): RecordHeaders | undefined {
   if (!context) return;
   const headers: RecordHeaders = {};
   const set = (_: unknown, name: string, value: string) => {
-    if (name === "traceparent" || name === "tracestate") headers[name] = value;
+    if (TRACE_HEADERS.includes(name)) headers[name] = value;
   };
   api().propagation?.inject(context, headers, { set });
   return headers.traceparent ? headers : undefined;
@@ -28,4 +30,20 @@ export function traceHeaders(context: TraceContext): RecordHeaders | undefined {
 export function inContextOf<T>(calls: { context: TraceContext }[], send: () => T): T {
   const context = calls.length === 1 ? calls[0]?.context : activeContext()?.deleteValue(SPAN);
   return context ? api().context.with(context, send) : send();
+}
+
+/** Calls a handler with the span of the record's producer as the parent of new spans. */
+export function handleInTrace<Input extends { headers: RecordHeaders }, T>(
+  handler: (record: Input) => T,
+  record: Input,
+): T {
+  const { headers } = record;
+  if (!headers.traceparent || !api()?.context || !api().propagation) return handler(record);
+  const names = TRACE_HEADERS.filter((name) => typeof headers[name] === "string");
+  const getter = {
+    keys: () => names,
+    get: (_: unknown, name: string) => (names.includes(name) ? headers[name] : undefined),
+  };
+  const context = api().propagation.extract(activeContext(), headers, getter);
+  return api().context.with(context, () => handler(record));
 }

@@ -1,9 +1,19 @@
-import { describe, GENERATOR_HANDLER, hasCode, isGenerator, RecordError, Reject, SluiceError } from "./errors.js";
+import {
+  describe,
+  GENERATOR_HANDLER,
+  hasCode,
+  isGenerator,
+  RecordError,
+  Reject,
+  SluiceError,
+  verdictOf,
+} from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
 import { bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
 import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
+import { handleInTrace } from "./trace.js";
 import type { Json, KafkaRecord, Output, TransformOptions } from "./types.js";
 
 /** The work for one transaction. A transaction commits a whole poll, so slow work needs small polls. */
@@ -71,7 +81,7 @@ export class Transformer extends Session {
       results.push(result);
       let output: Json;
       try {
-        output = await handler(record);
+        output = await handleInTrace(handler, record);
         result.output = encodeAll(output);
       } catch (cause) {
         if (isGenerator(output)) throw new TypeError(GENERATOR_HANDLER);
@@ -128,7 +138,7 @@ export class Transformer extends Session {
     const original = await this.readBytes(error, signal);
     const added = {
       group: this.options.group,
-      reason: cause instanceof Reject ? "rejected" : "failed",
+      reason: verdictOf(cause) instanceof Reject ? "rejected" : "failed",
       detail: describe(cause),
       ...placeOf(error),
       ...(original ? { timestamp: original.timestamp } : { omitted: "record" }),

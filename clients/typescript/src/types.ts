@@ -31,7 +31,12 @@ export interface Message<Value = Json> extends RecordFields {
   value: Value | null;
   /** How often workers have received it, this time included. */
   delivery_count: number;
-  /** Aborted when the handler must stop: the message has expired, or a time limit is reached. */
+  /** The id of the replay that delivers it. */
+  replay?: string;
+  /**
+   * Aborted when the handler must stop: the message has expired, or a time limit is reached. The result of a
+   * handler that has read this property is then ignored, because it may have left its work half done.
+   */
   readonly signal: AbortSignal;
 }
 
@@ -81,7 +86,7 @@ export interface ClientOptions {
   token?: string | (() => string | Promise<string>);
   /** How long a request may get no response. Polls and renewals give up earlier. By default 15,000. */
   timeout_ms?: number;
-  /** Replaces the global `fetch`, for example to add headers or a client certificate. */
+  /** Sends all requests, for example to add headers. By default, Node uses `node:http`, and others the global `fetch`. */
   fetch?: typeof fetch;
   /** Gets a line for each retry and each failed handler. By default `console.warn`. */
   log?: (message: string, cause?: unknown) => void;
@@ -115,8 +120,10 @@ export interface ProduceOptions extends WriteFormats {
   exactly_once?: boolean;
   /** Also resends records that may have been written, so they can be stored twice. By default `false`. */
   resend_unknown?: boolean;
-  /** How long temporary errors are retried. By default 120,000. */
+  /** How long the call can take, with all retries. By default 120,000. With 0, it makes one attempt. */
   retry_ms?: number;
+  /** Ends the call at once with a `ProduceError`. Records that are on their way have `outcome_unknown`. */
+  signal?: AbortSignal;
 }
 
 export interface ConsumeOptions extends ReadOptions {
@@ -153,6 +160,8 @@ export interface WorkOptions extends ReadOptions {
   job_timeout_ms?: number;
   /** How long a stop waits for running handlers. After that, their messages are given back. By default 20,000. */
   stop_timeout_ms?: number;
+  /** Returns when no message of the queue is due, in flight or waiting for a retry. Delayed ones do not count. */
+  until?: "empty";
   /** The name under which operators see this worker, 1 to 100 characters. By default `HOST:PID`. */
   worker?: string;
 }

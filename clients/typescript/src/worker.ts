@@ -1,11 +1,21 @@
 /** A worker of a queue. It receives only messages whose work can begin at once. */
 
-import { describe, GENERATOR_HANDLER, hasCode, isGenerator, Reject, RetryLater } from "./errors.js";
+import {
+  describe,
+  GENERATOR_HANDLER,
+  hasCode,
+  isGenerator,
+  isTemporary,
+  Reject,
+  RetryLater,
+  verdictOf,
+} from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
-import { type Action, ReceiptSender } from "./receipts.js";
+import { type Action, type ReceiptResult, ReceiptSender } from "./receipts.js";
 import { decode, nameOf } from "./records.js";
 import { hostName, nextTurn, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
+import { handleInTrace } from "./trace.js";
 import type { Json, Message, WorkOptions } from "./types.js";
 
 const JOB_TIMEOUT_MS = 1_800_000;
@@ -13,11 +23,13 @@ const JOB_TIMEOUT_MS = 1_800_000;
 const STOP_TIMEOUT_MS = 20_000;
 /** A younger request probably gets messages, and would lose them if it were interrupted. */
 const RECEIVE_GRACE_MS = 1_000;
+/** With `until`, how long a poll waits before the worker checks whether the queue is empty. */
+const EMPTY_CHECK_MS = 300;
 
 const ACKNOWLEDGE: Action = { name: "ack" };
-const later = (delay_ms: number): Action => ({ name: "release", fields: { delay_ms: Math.ceil(delay_ms) } });
-const failure = (cause: unknown): Action => ({ name: "release", fields: { reason: describe(cause) || null } });
-const rejection = (cause: unknown): Action => ({ name: "reject", fields: { reason: describe(cause) || null } });
+const later = (delay_ms: number): Action => ({ name: "release", delay_ms: Math.ceil(delay_ms) });
+const failure = (cause: unknown): Action => ({ name: "release", reason: describe(cause) });
+const rejection = (cause: unknown): Action => ({ name: "reject", reason: describe(cause) });
 
 /** A message that the worker holds. */
 class Job {
@@ -28,9 +40,15 @@ class Job {
   isRenewing = false;
   /** Whether the message is no longer this worker's. */
   isExpired = false;
+  /** Whether the handler has taken its signal. Otherwise an abort cannot have ended it early. */
+  hasSignal = false;
 
   /** @param received The message as the response has it. */
   constructor(readonly received: Json) {}
+
+  get mayHaveSeenAbort(): boolean {
+    return this.hasSignal && this.controller.signal.aborted;
+  }
 
   get name(): string {
     return nameOf(this.received);
@@ -49,9 +67,11 @@ export class Worker {
   /** The running jobs, and those whose result is still being sent. */
   private readonly held = new Set<Job>();
   // Each of these has its own request, so that none waits for another.
-  private readonly acks: ReceiptSender;
-  private readonly releases: ReceiptSender;
-  private readonly renewals: ReceiptSender;
+  private readonly senders: Record<Action["name"], ReceiptSender>;
+  /** Whether the last `receive` got all that it asked for, and the next one has not begun. */
+  private isBetweenBusyPolls = false;
+  /** The jobs that the next `receive` acknowledges, which saves a request and a write to the delivery log. */
+  private readonly done: Job[] = [];
   private readonly exit = new AbortController();
   private readonly errors: unknown[] = [];
   private wake = () => {};
@@ -63,7 +83,7 @@ export class Worker {
     private readonly handler: (message: Message) => unknown,
     private readonly options: WorkOptions,
   ) {
-    const { signal, topics, concurrency = 1, job_timeout_ms, stop_timeout_ms, ...others } = options;
+    const { signal, topics, concurrency = 1, job_timeout_ms, stop_timeout_ms, until, ...others } = options;
     const { visibility_ms = 30_000, value_format = "json", worker = defaultName() } = others;
     this.path = `/api/queues/${encodeURIComponent(queue)}`;
     this.concurrency = concurrency;
@@ -77,13 +97,16 @@ export class Worker {
       signal: this.exit.signal,
       onError: this.fail,
     };
-    this.acks = new ReceiptSender(http, settings);
-    this.releases = new ReceiptSender(http, settings);
-    this.renewals = new ReceiptSender(http, {
-      ...settings,
-      timeout: Math.min(visibility_ms / 4, http.timeout),
-      onError: (error) => http.log(`cannot renew messages: ${error}`),
-    });
+    this.senders = {
+      ack: new ReceiptSender(http, settings),
+      release: new ReceiptSender(http, settings),
+      reject: new ReceiptSender(http, settings),
+      extend: new ReceiptSender(http, {
+        ...settings,
+        timeout: Math.min(visibility_ms / 4, http.timeout),
+        onError: (error) => http.log(`cannot renew messages: ${error}`),
+      }),
+    };
   }
 
   /** Returns after the stop, or throws the first error of a request, when the running jobs are finished. */
@@ -106,12 +129,27 @@ export class Worker {
   }
 
   private async receiveUntilStop(): Promise<void> {
-    for (;;) {
-      await this.until(() => this.freeSlots() > 0 || this.stop.isSet);
+    while (!this.stop.isSet) {
+      await this.until(() => this.freeSlots() > 0 || this.done.length > 0 || this.stop.isSet);
       await nextTurn();
-      if (this.stop.isSet) return;
-      for (const received of await this.receive()) this.start(new Job(received));
+      this.isBetweenBusyPolls = false;
+      const done = this.done.splice(0);
+      const count = this.freeSlots();
+      if (this.stop.isSet || count <= 0) {
+        for (const job of done) this.finish(job, ACKNOWLEDGE);
+        continue;
+      }
+      const messages = await (done.length ? this.acknowledgeAndReceive(done, count) : this.receive(count));
+      for (const received of messages) this.start(new Job(received));
+      if (this.options.until && !this.held.size && (await this.isQueueEmpty())) this.stop.set();
+      this.isBetweenBusyPolls = messages.length === count && !this.stop.isSet;
     }
+  }
+
+  /** An empty poll does not prove that: it also follows a change of owner, for example. */
+  private async isQueueEmpty(): Promise<boolean> {
+    const queue = await this.stop.interrupts((signal) => this.http.call("GET", this.path, { signal }));
+    return queue?.depth === 0 && queue.retrying === 0 && queue.unwritten_dead_letters === 0;
   }
 
   /** A slot is free before its last result is confirmed, but a worker holds at most twice `concurrency`. */
@@ -119,10 +157,11 @@ export class Worker {
     return Math.min(this.concurrency - this.running.size, 2 * this.concurrency - this.held.size);
   }
 
-  private async receive(): Promise<Json[]> {
+  private async receive(count: number): Promise<Json[]> {
     const { topics } = this;
     const timeout = this.http.pollTimeout(this.visibilityMs);
-    const body = { ...this.receiveFields, topics, max_records: this.freeSlots(), timeout_ms: pollWait(timeout) };
+    const timeout_ms = this.options.until ? EMPTY_CHECK_MS : pollWait(timeout);
+    const body = { ...this.receiveFields, topics, max_records: count, timeout_ms };
     const send = (signal: AbortSignal) => this.http.call("POST", `${this.path}/receive`, { body, timeout, signal });
     // The end of a job frees the next message of its key, which an interrupted request could lose.
     const isExpecting = this.held.size > 0 && this.options.order === "key";
@@ -134,6 +173,29 @@ export class Worker {
     } catch (error) {
       if (!hasCode(error, "queue_not_found") || topics || !this.options.topics) throw error;
       this.topics = this.namedTopics();
+      return [];
+    }
+  }
+
+  /**
+   * Makes one attempt, which does not wait for messages. What it does not confirm goes into an `ack` request, which
+   * even an overloaded node accepts.
+   */
+  private async acknowledgeAndReceive(done: Job[], count: number): Promise<Json[]> {
+    const timeout = this.http.pollTimeout(this.visibilityMs);
+    const ack = done.map((job) => job.received.receipt);
+    const body = { ...this.receiveFields, ack, max_records: count, timeout_ms: 0 };
+    try {
+      const { messages, ack_results } = await this.http.once("POST", `${this.path}/receive`, { body, timeout });
+      for (const [index, job] of done.entries()) {
+        if (ack_results[index] === "not_confirmed") this.finish(job, ACKNOWLEDGE);
+        else this.forget(job, ACKNOWLEDGE, ack_results[index]);
+      }
+      return messages;
+    } catch (error) {
+      for (const job of done) this.finish(job, ACKNOWLEDGE);
+      if (isTemporary(error)) await this.http.pause(error, 0, this.stop.signal);
+      // The next `receive` deals with a lasting error.
       return [];
     }
   }
@@ -152,10 +214,9 @@ export class Worker {
     const limit = this.options.job_timeout_ms ?? JOB_TIMEOUT_MS;
     job.timer = setTimeout(() => {
       const reason = `the handler has not returned within job_timeout_ms (${limit})`;
-      this.end(job, failure(reason));
-      this.interrupt(job, reason);
+      this.abandon(job, failure(reason), reason);
     }, limit);
-    void this.handle(job).then((action) => this.end(job, action), this.fail);
+    void this.handle(job).then((action) => this.onHandled(job, action), this.fail);
   }
 
   private async handle(job: Job): Promise<Action> {
@@ -165,11 +226,13 @@ export class Worker {
       return rejection(received.value_error);
     }
     try {
-      const result = await this.handler({
+      const result = await handleInTrace(this.handler, {
         ...decode(received, this.options),
         delivery_count: received.delivery_count,
+        replay: received.replay,
         // Node creates a signal only when it is first used, which costs more than the rest of a job.
         get signal() {
+          job.hasSignal = true;
           return controller.signal;
         },
       });
@@ -177,33 +240,53 @@ export class Worker {
       this.fail(new TypeError(GENERATOR_HANDLER));
       return later(0);
     } catch (error) {
-      if (error instanceof Reject) return rejection(error);
-      if (error instanceof RetryLater) return later(error.delay_ms);
-      if (!controller.signal.aborted) this.http.log(`the handler has failed for ${job.name}`, error);
+      const verdict = verdictOf(error);
+      if (verdict instanceof Reject) return rejection(verdict);
+      if (verdict instanceof RetryLater) return later(verdict.delay_ms);
+      if (!job.mayHaveSeenAbort) this.http.log(`the handler has failed for ${job.name}`, error);
       return failure(error);
     }
   }
 
-  /** Frees the slot of a job, and sends its result. Only the first call for a job counts. */
-  private end(job: Job, action: Action): void {
-    if (!this.running.delete(job)) return;
-    clearTimeout(job.timer);
-    this.wake();
-    void this.finish(job, action).catch(this.fail);
+  /** The result of a handler that has run to its end is sent even if it is late, and the node decides. */
+  private onHandled(job: Job, action: Action): void {
+    if (this.running.has(job)) {
+      this.end(job, job.mayHaveSeenAbort ? undefined : action);
+    } else if (action === ACKNOWLEDGE && !job.mayHaveSeenAbort && !this.exit.signal.aborted) {
+      // It is held as another job, because the release of the abandoned one may be unconfirmed.
+      const late = new Job(job.received);
+      this.held.add(late);
+      this.finish(late, action);
+    }
   }
 
-  private async finish(job: Job, action: Action): Promise<void> {
-    try {
-      if (job.isExpired) return;
-      const sender = action === ACKNOWLEDGE ? this.acks : this.releases;
-      const result = await sender.send(job.received.receipt, action);
-      // A repeated release is always `expired`.
-      const isLost = result === "not_confirmed" || (result === "expired" && action.name !== "release");
-      if (isLost) this.http.log(`${job.name} is not finished, and may come again`);
-    } finally {
-      this.held.delete(job);
-      this.wake();
-    }
+  /** Goes on without a handler that has reached a time limit. */
+  private abandon(job: Job, action: Action, reason: string): void {
+    this.end(job, job.isExpired ? undefined : action);
+    this.interrupt(job, reason);
+  }
+
+  /** Frees the slot of a job, and sends its result if it has one. */
+  private end(job: Job, action?: Action): void {
+    this.running.delete(job);
+    clearTimeout(job.timer);
+    if (!action) this.held.delete(job);
+    else if (action === ACKNOWLEDGE && this.isBetweenBusyPolls) this.done.push(job);
+    else this.finish(job, action);
+    this.wake();
+  }
+
+  private finish(job: Job, action: Action): void {
+    const sending = this.senders[action.name].send(job.received.receipt, action);
+    void sending.then((result) => this.forget(job, action, result));
+  }
+
+  private forget(job: Job, action: Action, result: ReceiptResult): void {
+    // A repeated release can be `expired`.
+    const isLost = result === "not_confirmed" || (result === "expired" && action.name !== "release");
+    if (isLost) this.http.log(`${job.name} is not finished, and may come again`);
+    this.held.delete(job);
+    this.wake();
   }
 
   private renewAll(): void {
@@ -216,14 +299,14 @@ export class Worker {
 
   private async renew(job: Job): Promise<void> {
     job.isRenewing = true;
-    const extend: Action = { name: "extend", fields: { visibility_ms: this.visibilityMs } };
-    const result = await this.renewals.send(job.received.receipt, extend);
+    const extend: Action = { name: "extend", visibility_ms: this.visibilityMs };
+    const result = await this.senders.extend.send(job.received.receipt, extend);
     job.isRenewing = false;
     if (result === "confirmed") job.renewedAt = performance.now();
     else if (result !== "not_confirmed") this.expire(job, `the message is ${result}`);
   }
 
-  /** The handler keeps its slot until it returns, and its result is ignored. */
+  /** The handler keeps its slot until it returns. */
   private expire(job: Job, reason: string): void {
     if (!this.running.has(job) || job.isExpired) return;
     job.isExpired = true;
@@ -232,8 +315,7 @@ export class Worker {
 
   private giveBackRunning(): void {
     for (const job of this.running) {
-      this.end(job, later(0));
-      this.interrupt(job, "the handler has not returned within stop_timeout_ms");
+      this.abandon(job, later(0), "the handler has not returned within stop_timeout_ms");
     }
   }
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { trace } from "@opentelemetry/api";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
-import { newTopic, range, read, readValues, Spy, UNUSED_URL } from "./support.js";
+import { newTopic, range, read, readValues, Spy, UNUSED_URL, until } from "./support.js";
 
 const busy = () => Response.json({ type: "urn:sluice:error:overloaded", code: "overloaded" }, { status: 503 });
 const codeOf = (call) => call.then(() => "written").catch((error) => error.code);
@@ -29,6 +29,37 @@ describe("produce", { concurrency: true }, () => {
       assert.ok(spy.requests.length < 50);
     });
 
+    test(`refused calls leave the others in one request (exactly_once: ${exactly_once})`, async (t) => {
+      const topic = await newTopic();
+      const spy = new Spy(t);
+      const records = range(200).map((value) => ({ value, timestamp: value % 4 === 1 ? -1 : undefined }));
+      const results = await Promise.allSettled(
+        records.map((record) => spy.client.produce(topic, record, { exactly_once })),
+      );
+      assert.match(results[9].reason.message, /`records\[0\].timestamp`/);
+      assert.deepEqual(
+        await readValues(topic, 150),
+        range(200).filter((value) => value % 4 !== 1),
+      );
+      assert.deepEqual([...new Set(spy.requests.map(({ body }) => body.records.length))], [1, 199, 149]);
+    });
+
+    test(`retry_ms and a signal end calls behind a silent node (exactly_once: ${exactly_once})`, async (t) => {
+      const topic = await newTopic();
+      const spy = new Spy(t);
+      const produce = (value, options) => codeOf(spy.client.produce(topic, { value }, { exactly_once, ...options }));
+      let isSilent = true;
+      spy.intercept = async () => void (await until("the node responds", () => !isSilent));
+      assert.equal(await produce("never sent", { signal: AbortSignal.abort() }), "unreachable");
+      assert.equal(await produce("sent", { retry_ms: 100 }), "outcome_unknown");
+      assert.equal(await produce("expired", { retry_ms: 100 }), "unreachable");
+      assert.equal(await produce("aborted", { signal: AbortSignal.timeout(10) }), "unreachable");
+      isSilent = false;
+      assert.equal(await produce("last"), "written");
+      const sent = spy.requests.flatMap(({ body }) => body.records.map((record) => record.value));
+      assert.deepEqual([...new Set(sent)], ["sent", "last"]);
+    });
+
     test(`a bad or large record fails only its own call (exactly_once: ${exactly_once})`, async (t) => {
       const topic = await newTopic();
       const { client } = new Spy(t);
@@ -48,6 +79,38 @@ describe("produce", { concurrency: true }, () => {
       );
     });
   }
+
+  for (const partition of ["has no leader", "is silent"]) {
+    test(`a partition that ${partition} delays only its keys`, async (t) => {
+      const topic = await newTopic();
+      const spy = new Spy(t);
+      let hasRecovered = false;
+      spy.intercept = async ({ body }) => {
+        if (hasRecovered || body?.records[0].key !== "stuck") return;
+        if (partition === "is silent") await until("it has recovered", () => hasRecovered);
+        return Response.json({ offsets: body.records.map(() => ({ error: { code: "kafka_unavailable" } })) });
+      };
+      const stuck = ["stuck", Buffer.from("stuck")].map((key, index) =>
+        spy.client.produce(topic, { key, value: index + 1 }),
+      );
+      await spy.client.produce(topic, { key: "other", value: 0 });
+      hasRecovered = true;
+      await Promise.all(stuck);
+      assert.deepEqual(await readValues(topic, 3), [0, 1, 2]);
+    });
+  }
+
+  test("the getters of a record count", async (t) => {
+    class Order {
+      value = 1;
+      get key() {
+        return "order-1";
+      }
+    }
+    const topic = await newTopic();
+    await new Spy(t).client.produce(topic, new Order());
+    assert.equal((await read(topic, 1))[0].key, "order-1");
+  });
 
   test("a lost response fails the calls of its request, and they are not sent again", async (t) => {
     const topic = await newTopic();
@@ -129,11 +192,15 @@ describe("produce", { concurrency: true }, () => {
       { topic: "other", value: 1 },
       { key: "a", value: undefined },
       { value: [undefined] },
+      { value: Array(1) },
+      { value: 1, toJSON: () => ({ value: 2 }) },
       { value: { file: Buffer.from("a") } },
       { value: { file: new ArrayBuffer(1) } },
       { value: 1, headers: new Headers({ a: "b" }) },
     ];
     for (const record of records) await assert.rejects(spy.client.produce("a", [{ value: 1 }, record]), TypeError);
+    for (const holes of [Array(1), Array(2).fill({ value: 1 }, 1)])
+      await assert.rejects(spy.client.produce("a", holes), TypeError);
     assert.deepEqual(spy.requests, []);
   });
 

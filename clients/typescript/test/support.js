@@ -75,12 +75,17 @@ export class Spy {
 
   constructor(context, options, url = SLUICE_URL) {
     const log = (line) => this.lines.push(line);
-    this.client = new Client(url, { ...options, log, fetch: (...call) => this.#fetch(...call) });
+    this.client = new Client(url, { log, ...options, fetch: (...call) => this.#fetch(...call) });
     context.after(() => this.client.stop());
   }
 
   bodies(kind) {
     return this.requests.filter((request) => request.kind === kind).map((request) => request.body);
+  }
+
+  /** Returns the receipts in `ack` and `receive` requests. */
+  acknowledged() {
+    return this.requests.flatMap(({ kind, body }) => (kind === "ack" ? body.receipts : (body?.ack ?? [])));
   }
 
   logged(pattern) {

@@ -3,7 +3,9 @@ import { once } from "node:events";
 import { hostname } from "node:os";
 import { describe, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { RetryLater } from "sluice-client";
+import { trace } from "@opentelemetry/api";
+import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
+import { Reject, RetryLater } from "sluice-client";
 import { api, checkSigterm, never, newTopic, range, read, Spy, UNUSED_URL, until, untilEmpty } from "./support.js";
 
 /** Creates a topic with these values, and its queue. */
@@ -13,11 +15,11 @@ async function newQueue(values, settings) {
   return name;
 }
 
-/** Works until the queue is empty. */
+/** Works until the queue has not even a delayed message. */
 async function workAll(spy, queue, handler, options) {
   const stop = new AbortController();
   const working = spy.client.work(queue, handler, { ...options, signal: stop.signal });
-  const hasEndedJob = () => spy.requests.some(({ kind }) => kind === "ack" || kind === "release");
+  const hasEndedJob = () => spy.acknowledged().length || spy.bodies("release").length;
   await Promise.race([working, until("a job has ended", hasEndedJob).then(() => untilEmpty(queue))]);
   stop.abort();
   await working;
@@ -60,6 +62,7 @@ describe("work", { concurrency: 4 }, () => {
     const spy = new Spy(t);
     let handled = 0;
     spy.intercept = ({ kind, body }) => {
+      if (body.ack) return Response.json({ messages: [], ack_results: body.ack.map(() => "not_confirmed") });
       if (kind === "ack") return Response.json({ results: body.receipts.map(() => "not_confirmed") });
     };
     const working = workAll(spy, queue, () => handled++, { concurrency: 2 });
@@ -101,7 +104,7 @@ describe("work", { concurrency: 4 }, () => {
     assert.equal(spy.logged(/the handler has failed/).length, 5);
     assert.equal(spy.logged(/\[0\]@4: .*job_timeout_ms/).length, 1);
     assert.deepEqual(
-      spy.bodies("release").filter((body) => "delay_ms" in body),
+      spy.bodies("release").filter((body) => body.delays_ms.some((delay) => delay !== null)),
       [],
     );
   });
@@ -114,7 +117,7 @@ describe("work", { concurrency: 4 }, () => {
       if (deliveries.push(message.delivery_count) < 3) throw new RetryLater(10.5);
     });
     assert.deepEqual(deliveries, [1, 1, 1]);
-    assert.equal(spy.bodies("release")[0].delay_ms, 11);
+    assert.equal(spy.bodies("release")[0].delays_ms[0], 11);
   });
 
   test("a stop gives up a hanging job after stop_timeout_ms, and uses no delivery", async (t) => {
@@ -149,7 +152,7 @@ describe("work", { concurrency: 4 }, () => {
     }
     await spy.client.work(queue, handle, { visibility_ms: 8_000 });
     assert.match(reason.message, /expired/);
-    assert.deepEqual(spy.bodies("ack"), []);
+    assert.deepEqual(spy.acknowledged(), []);
   });
 
   test("a handler is told when no renewal gets through", async (t) => {
@@ -162,7 +165,7 @@ describe("work", { concurrency: 4 }, () => {
     }
     await spy.client.work(queue, handle, { visibility_ms: 2_000 });
     assert.equal(spy.logged(/no renewal was confirmed/).length, 1);
-    assert.deepEqual(spy.bodies("ack"), []);
+    assert.deepEqual(spy.acknowledged(), []);
   });
 
   test("a token function that throws loses neither the worker nor an acknowledgement", async (t) => {
@@ -198,6 +201,84 @@ describe("work", { concurrency: 4 }, () => {
     await untilHandled("last");
     client.stop();
     await working;
+  });
+
+  test("with a backlog, `receive` carries the acknowledgements, and `ack` those of a refused one", async (t) => {
+    const queue = await newQueue(range(10));
+    const spy = new Spy(t);
+    const refused = [];
+    spy.intercept = ({ body }) => {
+      if (!body?.ack || refused.length) return;
+      refused.push(...body.ack);
+      return new Response("", { status: 503 });
+    };
+    const handled = [];
+    await spy.client.work(queue, ({ value }) => handled.push(value), { until: "empty" });
+    assert.deepEqual(handled, range(10));
+    assert.deepEqual(spy.bodies("ack")[0], { receipts: refused });
+    assert.equal(spy.bodies("receive").filter((body) => body.ack).length, 10);
+  });
+
+  test("failed jobs share requests, and keep their own reasons and delays", async (t) => {
+    const queue = await newQueue(range(30), { max_deliveries: 1 });
+    const spy = new Spy(t);
+    let running = 0;
+    const allRunning = until("all jobs run", () => running === 30);
+    async function handle({ value }) {
+      running++;
+      await allRunning;
+      const later = new RetryLater(600_000 + value);
+      throw [`job ${value}`, new AggregateError([later, new Reject(`job ${value}`)]), later][value % 3];
+    }
+    await spy.client.work(queue, handle, { concurrency: 30, until: "empty" });
+    for (const [value, detail] of Object.entries(await deadLetterDetails(queue, 20)))
+      assert.equal(detail, `job ${value}`);
+    assert.equal((await api("GET", `/api/queues/${queue}`)).delayed, 10);
+    assert.equal(spy.bodies("release")[0].receipts.length, 20);
+    assert.equal(spy.bodies("reject")[0].receipts.length, 10);
+  });
+
+  for (const limit of ["visibility_ms", "job_timeout_ms"]) {
+    test(`a handler that never saw its abort is acknowledged after ${limit}`, async (t) => {
+      const queue = await newQueue([1], { backoff_ms: 300_000 });
+      const spy = new Spy(t);
+      spy.intercept = ({ kind }) => (kind === "extend" ? new Response("", { status: 502 }) : undefined);
+      const handle = () => until("it is aborted", () => spy.logged(/giving up/).length);
+      await workAll(spy, queue, handle, { [limit]: 1_000 });
+      assert.equal(new Set(spy.acknowledged()).size, 1);
+    });
+  }
+
+  test("`until` waits for a retry, even if the log function throws", async (t) => {
+    const queue = await newQueue([1]);
+    function log() {
+      throw "the log is full";
+    }
+    const deliveries = [];
+    function handle(message) {
+      if (deliveries.push(message.delivery_count) === 1) throw new Error();
+    }
+    await new Spy(t, { log }).client.work(queue, handle, { until: "empty" });
+    assert.deepEqual(deliveries, [1, 2]);
+  });
+
+  test("a handler has the trace of the producer, and the id of a replay", async (t) => {
+    new NodeTracerProvider().register();
+    const queue = await newQueue([]);
+    const { client } = new Spy(t);
+    const traceId = await trace.getTracer("test").startActiveSpan("call", async (span) => {
+      await client.produce(queue, { value: 1 });
+      return span.spanContext().traceId;
+    });
+    const seen = [];
+    const handle = ({ replay }) => seen.push({ replay, traceId: trace.getActiveSpan()?.spanContext().traceId });
+    await client.work(queue, handle, { until: "empty" });
+    await api("POST", `/api/queues/${queue}/replay`, { id: "again", from: "earliest", until: "latest" });
+    await client.work(queue, handle, { until: "empty" });
+    assert.deepEqual(seen, [
+      { replay: undefined, traceId },
+      { replay: "again", traceId },
+    ]);
   });
 
   test("a worker sends its name", async (t) => {

@@ -1,0 +1,67 @@
+/** Makes one HTTP exchange: with `node:http` in Node, where `fetch` needs twice the CPU time, and else with `fetch`. */
+
+import { isNode, nodeProcess } from "./runtime.js";
+import type { Json } from "./types.js";
+
+/** The same as in Node's `fetch`. */
+const CONNECT_TIMEOUT_MS = 10_000;
+
+export interface Exchange {
+  method: string;
+  headers: { [name: string]: string };
+  body?: string;
+  /** Also ends the reading of the response. */
+  signal: AbortSignal;
+}
+
+/** A response whose body is not read yet. */
+export interface OpenResponse {
+  status: number;
+  retryAfter?: string | null;
+  /** Returns the next bytes of the body, or nothing at its end. */
+  read(): Promise<Uint8Array | undefined>;
+}
+
+export type Transport = (url: URL, exchange: Exchange) => Promise<OpenResponse>;
+
+export function chooseTransport(ownFetch?: typeof fetch): Transport {
+  // An import of `node:http` would not load in a browser. Node has `getBuiltinModule` since 20.16.
+  if (!ownFetch && isNode && nodeProcess.getBuiltinModule) return sendWithNode;
+  return async (url, exchange) => {
+    const response = await (ownFetch ?? fetch)(url, exchange);
+    const reader = response.body?.getReader();
+    const read = async () => (await reader?.read())?.value;
+    return { status: response.status, retryAfter: response.headers.get("retry-after"), read };
+  };
+}
+
+function sendWithNode(url: URL, { method, headers, body, signal }: Exchange): Promise<OpenResponse> {
+  const http = nodeProcess.getBuiltinModule(url.protocol === "https:" ? "node:https" : "node:http");
+  return new Promise((resolve, reject) => {
+    const request = http.request(url.href, { method, headers: { "accept-encoding": "gzip", ...headers }, signal });
+    request.on("error", reject);
+    request.on("socket", limitConnecting);
+    request.on("response", (response: Json) => {
+      const chunks = decompressed(response)[Symbol.asyncIterator]();
+      const read = async () => (await chunks.next()).value;
+      resolve({ status: response.statusCode, retryAfter: response.headers["retry-after"], read });
+    });
+    request.end(body);
+  });
+}
+
+/** Fails as a refused connection does, which proves that the request was not sent. */
+function limitConnecting(socket: Json): void {
+  if (!socket.connecting) return;
+  const giveUp = () => socket.destroy(Object.assign(new Error("connecting has timed out"), { syscall: "connect" }));
+  const timer = setTimeout(giveUp, CONNECT_TIMEOUT_MS);
+  socket.once(socket.encrypted ? "secureConnect" : "connect", () => clearTimeout(timer));
+  socket.once("close", () => clearTimeout(timer));
+}
+
+function decompressed(response: Json): AsyncIterable<Uint8Array> {
+  if (response.headers["content-encoding"] !== "gzip") return response;
+  const gunzip = nodeProcess.getBuiltinModule("node:zlib").createGunzip();
+  // The reader of the result gets the errors.
+  return nodeProcess.getBuiltinModule("node:stream").pipeline(response, gunzip, () => {});
+}

@@ -50,6 +50,15 @@ def library_examples(stage):
     worker.wait("all jobs are done", lambda: numbers_in(worker.output()) == set(range(10)) and stage.is_done(queue, 1))
 
 
+def testing_example(stage):
+    """It starts a node of its own."""
+    command = {
+        "python": [sys.executable, "-B", "-m", "pytest", "-p", "no:cacheprovider", EXAMPLES / "testing"],
+        "node": ["node", "--test", stage.folder / "welcome.test.mjs"],
+    }[stage.library]
+    stage.start(command, {"SLUICE": str(stage.harness.program("sluice"))}).finish()
+
+
 def plain_consumer(stage):
     """Its work is slow because nobody reads what it prints, until it has renewed its session."""
     topic, proxy = stage.write(ORDERS), stage.proxy({"consume": ["lose"]})
@@ -158,6 +167,7 @@ ALL = [
     (scenario, name)
     for scenario, names in [
         (library_examples, ["python", "node"]),
+        (testing_example, ["python", "node"]),
         (plain_consumer, ["go", "curl", "quick-start"]),
         (plain_signals, ["go", "java"]),
         (plain_producer_and_worker, ["go", "curl"]),

@@ -19,8 +19,8 @@ mod status;
 pub use error::SessionError;
 pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use request::{
-    Assignment, BodyChunks, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession,
-    ResumeFrom, Seek, SessionSnapshot, SharedPoll, SnapshotState, WriteAndCommit,
+    Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
+    Seek, SessionSnapshot, SharedPoll, SnapshotState, WriteAndCommit,
 };
 pub use session::{DeliveryAck, GroupMembershipOperation, ResponseSummary, ResponseWriter};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};

@@ -13,7 +13,6 @@ use sluice_types::{
     AssignmentMode, Claim, NodeId, Offset, Offsets, PartitionMap, Partitions, PrincipalName,
     SessionSpec, Timestamp, TopicName, TopicPartition,
 };
-use tokio::sync::mpsc::{Permit, Receiver, Sender, channel};
 
 use crate::session::{DeliveryAck, ResponseWriter};
 
@@ -43,46 +42,17 @@ pub struct PollRequest {
     pub cursor: Option<String>,
     /// Set if several clients share the session. Otherwise this poll replaces one that is waiting.
     pub shared: Option<SharedPoll>,
-    /// The channel for the first chunks of a large response while the rest is still being written.
-    /// A shared poll has none.
-    pub body_chunks: Option<BodyChunks>,
     /// The principal whose share of the node's limits the poll uses. `None` if they are not divided.
     pub principal: Option<PrincipalName>,
     /// The span of the request. It is linked to the spans that have written the records.
     pub trace: TraceSpan,
 }
 
-/// The maximum number of chunks that were sent and not yet taken.
-const MAX_PENDING_CHUNKS: usize = 16;
-
-/// The sender of the first chunks of a response's body before the rest is written. The chunks may
-/// only be used when the response itself has arrived: it says how many of their bytes belong to it.
-#[derive(Clone, Debug)]
-pub struct BodyChunks(Sender<Bytes>);
-
-impl BodyChunks {
-    /// Creates a channel for the chunks of a response body, and returns its sender and its
-    /// receiver.
-    pub fn new() -> (Self, Receiver<Bytes>) {
-        let (sender, chunks) = channel(MAX_PENDING_CHUNKS);
-        (Self(sender), chunks)
-    }
-
-    /// Reserves a place for one chunk of the response's body. If there is none, the chunk is sent
-    /// with the rest of the response.
-    pub(crate) fn reserve_chunk(&self) -> Option<Permit<'_, Bytes>> {
-        self.0.try_reserve().ok()
-    }
-}
-
 /// The response to a poll: its body, and the delivery acknowledgement that must follow.
 #[derive(Debug)]
 pub struct PollResponse {
-    /// The document, or the rest of it, in one or more chunks.
+    /// The document, in one or more chunks.
     pub body: Vec<Bytes>,
-    /// How many bytes of the document were sent through [`body_chunks`](PollRequest::body_chunks).
-    /// If more were sent there, only the last ones belong to this response.
-    pub streamed_bytes: usize,
     pub record_count: usize,
     /// The positions after this response.
     pub cursor: String,

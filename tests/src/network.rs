@@ -2,7 +2,7 @@
 //!
 //! A *link* leads from one node to another and carries the connections that the first node opens.
 //! So each pair of nodes has two links. The addresses that nodes know of each other belong to the
-//! [`TestNetwork`]. It recognises the sender by the name in the header of each request.
+//! [`TestNetwork`]. It recognises the sender by the name in the first frame of a connection.
 //!
 //! ```text
 //!   node 0 ──┐                    ┌─ link 0 → 2 ─┐
@@ -23,16 +23,13 @@ use crate::Error;
 use crate::fault_proxy::{self, Direction, LinkState, StreamFault, accept_connections};
 use crate::ports::ReservedPort;
 
-/// The header with the sender's node name, which ends before a slash.
-const SENDER_HEADER: &[u8] = b"sluice-sender: ";
-
-/// The maximum number of bytes that are searched for this header.
+/// The maximum size of the first frame.
 const MAX_HEAD_BYTES: usize = 8 * 1024;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// The time between two attempts to read the head of a request that is still incomplete.
+/// The time between two attempts to read a first frame that is still incomplete.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Connects all nodes of a cluster through links that tests can disrupt.
@@ -228,7 +225,7 @@ struct LinkSelector {
 
 impl LinkSelector {
     fn select_link(&self, head: &[u8]) -> watch::Receiver<LinkState> {
-        let number = parse_sender(head).and_then(|name| self.names.iter().position(|n| n == name));
+        let number = parse_sender(head).and_then(|name| self.names.iter().position(|n| *n == name));
         self.links[number.unwrap_or(self.unknown_sender)].clone()
     }
 }
@@ -259,14 +256,14 @@ async fn serve(
     .await;
 }
 
-/// Returns the head of the first request of a connection without consuming it, or `None` if the
-/// connection ends first. With TLS, the head cannot be read, and the sender stays unknown.
+/// Returns the first frame of a connection without consuming it, or `None` if the
+/// connection ends first. With TLS, it cannot be read, and the sender stays unknown.
 async fn peek_head(client: &TcpStream) -> Option<Vec<u8>> {
     let mut head = vec![0; MAX_HEAD_BYTES];
     loop {
         let length = client.peek(&mut head).await.ok()?;
         let so_far = &head[..length];
-        let is_whole = so_far.windows(4).any(|end| end == b"\r\n\r\n");
+        let is_whole = parse_sender(so_far).is_some();
         let is_tls = so_far.first() == Some(&TLS_HANDSHAKE);
         if is_whole || is_tls || length == MAX_HEAD_BYTES {
             return Some(so_far.to_vec());
@@ -278,14 +275,12 @@ async fn peek_head(client: &TcpStream) -> Option<Vec<u8>> {
     }
 }
 
-/// Returns the name of the node that sent the request with this head.
-fn parse_sender(head: &[u8]) -> Option<&str> {
-    let at = head
-        .windows(SENDER_HEADER.len())
-        .position(|part| part.eq_ignore_ascii_case(SENDER_HEADER))?;
-    let shown = head.get(at + SENDER_HEADER.len()..)?;
-    let end = shown.iter().position(|byte| matches!(byte, b'/' | b'\r'))?;
-    std::str::from_utf8(&shown[..end]).ok()
+/// Returns the name in the hello of a node: four bytes with its length, and a JSON object.
+fn parse_sender(head: &[u8]) -> Option<String> {
+    let (length, rest) = head.split_first_chunk()?;
+    let json = rest.get(..u32::from_be_bytes(*length) as usize)?;
+    let hello: serde_json::Value = serde_json::from_slice(json).ok()?;
+    hello["sender"].as_str().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -33,7 +33,8 @@ async fn start_three() -> TestNetwork {
 }
 
 fn request(from: usize) -> String {
-    format!("POST /x HTTP/1.1\r\nsluice-sender: n-{from}/77\r\n\r\n")
+    let hello = format!(r#"{{"sender":"n-{from}"}}"#);
+    format!("\0\0\0{}{hello}", char::from(hello.len() as u8))
 }
 
 /// Sends a request as a node does, and returns whether it is answered.

@@ -458,7 +458,6 @@ impl SessionActor {
         number: u64,
     ) {
         let records = response.count;
-        let streamed_bytes = response.streamed_bytes;
         let session = &self.open_request;
         let generation = self.member.state.generation();
         response.finish(&ResponseSummary {
@@ -491,7 +490,6 @@ impl SessionActor {
         // If the client is gone, the response is dropped here, and this reports it as lost.
         let _ = waiting.reply.send(Ok(PollResponse {
             body: response.into_chunks(&self.env.chunk_pool),
-            streamed_bytes,
             record_count: records,
             cursor,
             generation,

@@ -207,7 +207,6 @@ mod tests {
             writer: Arc::new(TestWriter),
             cursor: None,
             shared: None,
-            body_chunks: None,
             principal: None,
             trace: Default::default(),
         };

@@ -21,11 +21,8 @@ use sluice_runtime::{BlockingPool, HeldBytes};
 use sluice_types::{RecordRef, SessionSpec, Timestamp};
 use tokio::time::Instant;
 
-use crate::{BodyChunks, PollRequest};
+use crate::PollRequest;
 
-/// Size in bytes of a chunk that is sent before the response is complete. It keeps the number of
-/// chunks low, and leaves little to send at the end.
-const CHUNK_SIZE: usize = 128 * 1024;
 /// How many bytes of a pooled buffer are planned for records. The rest is for the JSON around the
 /// last record, whose size is not known before it is written.
 const KEPT_CHUNK_SIZE: usize = BUFFER_BYTES - BUFFER_BYTES / 8;
@@ -39,9 +36,9 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// A writer of the body of a poll's response, in the shape of an API. Each poll brings its writer.
 ///
-/// A writer only appends to `body`: earlier parts of the response may be in other chunks, or
-/// already sent. It keeps no state, because the session can discard a response and begin again. It
-/// runs on the session's thread, or on the pool for a large record, and must not block.
+/// A writer only appends to `body`: earlier parts of the response may be in other chunks. It keeps
+/// no state, because the session can discard a response and begin again. It runs on the session's
+/// thread, or on the pool for a large record, and must not block.
 pub trait ResponseWriter: Debug + Send + Sync {
     /// Returns the formats of keys and values. The session fetches the schemas that they need.
     fn format(&self, spec: &SessionSpec) -> MessageFormat;
@@ -76,10 +73,10 @@ pub struct ResponseSummary<'a> {
 pub(super) struct ResponseBuilder {
     writer: Arc<dyn ResponseWriter>,
     trace: TraceSpan,
-    /// The complete chunks of a response that is not streamed.
+    /// The complete chunks.
     kept_chunks: Vec<Bytes>,
     kept_bytes: usize,
-    /// The end of the response, after the chunks that were kept or streamed.
+    /// The end of the response, after these chunks.
     body: Vec<u8>,
     /// Whether the buffer of `body` is from the pool. That of the first chunk is not.
     is_body_pooled: bool,
@@ -89,9 +86,6 @@ pub(super) struct ResponseBuilder {
     last_record_at: Instant,
     /// Its share of the node's response budget while it waits for more records.
     held_bytes: Option<HeldBytes>,
-    body_chunks: Option<BodyChunks>,
-    /// Bytes of the chunks that were sent before the response was complete.
-    pub(super) streamed_bytes: usize,
 }
 
 impl ResponseBuilder {
@@ -110,37 +104,22 @@ impl ResponseBuilder {
             record_bytes: 0,
             last_record_at: Instant::now(),
             held_bytes: None,
-            body_chunks: poll.body_chunks.clone(),
-            streamed_bytes: 0,
         }
     }
 
     /// Returns the body to which this record must be appended. If it is, call [`add`](Self::add).
     pub(super) fn body_for(&mut self, record: &RecordRef<'_>, pool: &ChunkPool) -> &mut Vec<u8> {
-        if self.body_chunks.is_none() {
-            self.free_capacity(record.size(), pool);
-        }
+        self.free_capacity(record.size(), pool);
         &mut self.body
     }
 
-    /// Counts a record that was appended. A large body is streamed in chunks, if the poll allows it.
+    /// Counts a record that was appended.
     pub(super) fn add(&mut self, record: &RecordRef<'_>) {
         let headers = record.headers.iter();
         self.trace
             .link_record(headers.map(|it| (it.name, it.value)));
         self.count += 1;
         self.record_bytes += record.size();
-        if self.body.len() >= CHUNK_SIZE
-            && let Some(permit) = self
-                .body_chunks
-                .as_ref()
-                .and_then(BodyChunks::reserve_chunk)
-        {
-            let next_body = Vec::with_capacity(CHUNK_SIZE + CHUNK_SIZE / 8);
-            let chunk = mem::replace(&mut self.body, next_body);
-            self.streamed_bytes += chunk.len();
-            permit.send(chunk.into());
-        }
     }
 
     /// Begins a new chunk if a record does not fit and the current one is at least half full. One
@@ -173,12 +152,12 @@ impl ResponseBuilder {
         self.writer.finish(&mut self.body, summary);
     }
 
-    /// Returns the bytes of the whole response so far, including streamed chunks.
+    /// Returns the bytes of the whole response so far.
     pub(super) fn len(&self) -> u64 {
-        (self.streamed_bytes + self.kept_bytes + self.body.len()) as u64
+        (self.kept_bytes + self.body.len()) as u64
     }
 
-    /// Returns the chunks of the response body that were not streamed.
+    /// Returns the chunks of the response body.
     pub(super) fn into_chunks(mut self, pool: &ChunkPool) -> Vec<Bytes> {
         self.keep_body(pool);
         self.kept_chunks
@@ -323,16 +302,7 @@ mod tests {
         ChunkPool::with_idle_time(BlockingPool::new().unwrap(), Duration::from_secs(3600))
     }
 
-    /// Builds a response with this number of records of 1,000 bytes.
-    fn build_response(body_chunks: Option<BodyChunks>, records: usize) -> ResponseBuilder {
-        build_with_values(body_chunks, &vec!["x".repeat(1000); records], &pool())
-    }
-
-    fn build_with_values(
-        body_chunks: Option<BodyChunks>,
-        values: &[String],
-        pool: &ChunkPool,
-    ) -> ResponseBuilder {
+    fn build_with_values(values: &[String], pool: &ChunkPool) -> ResponseBuilder {
         let poll = PollRequest {
             wait: Duration::ZERO,
             max_records: 1.try_into().unwrap(),
@@ -341,7 +311,6 @@ mod tests {
             cursor: None,
             trace: TraceSpan::default(),
             shared: None,
-            body_chunks,
             principal: None,
         };
         let payloads = PayloadWriter {
@@ -367,25 +336,6 @@ mod tests {
     }
 
     #[test]
-    fn streamed_chunks_and_kept_chunks_are_the_same_response() {
-        let whole = build_response(None, 500);
-        assert_eq!(whole.streamed_bytes, 0);
-        let (body_chunks, mut received) = BodyChunks::new();
-        let rest = build_response(Some(body_chunks), 500);
-        let mut joined = Vec::new();
-        while let Ok(chunk) = received.try_recv() {
-            assert!(chunk.len() >= CHUNK_SIZE);
-            joined.extend_from_slice(&chunk);
-        }
-        assert_eq!(joined.len(), rest.streamed_bytes);
-        assert!(rest.body.len() < CHUNK_SIZE);
-        joined.extend_from_slice(&rest.body);
-        assert_eq!(joined.len() as u64, whole.len());
-        let kept = whole.into_chunks(&pool());
-        assert_eq!(joined, kept.concat());
-    }
-
-    #[test]
     fn a_response_in_reused_buffers_has_only_its_own_records() {
         let pool = pool();
         for letter in ["a", "b"] {
@@ -395,7 +345,7 @@ mod tests {
                 .chain([10_000; 99])
                 .map(|size| letter.repeat(size))
                 .collect();
-            let mut response = build_with_values(None, &values, &pool);
+            let mut response = build_with_values(&values, &pool);
             response.body.extend_from_slice(b"]}");
             let body = response.into_chunks(&pool).concat();
             let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
@@ -411,7 +361,7 @@ mod tests {
             let pool = pool();
             let values = vec!["x".repeat(size); 2_000_000 / size];
             for _ in 0..2 {
-                let chunks = build_with_values(None, &values, &pool).into_chunks(&pool);
+                let chunks = build_with_values(&values, &pool).into_chunks(&pool);
                 assert_eq!(pool.unused_count(), 0);
                 let count = chunks.len();
                 drop(chunks);
@@ -419,13 +369,6 @@ mod tests {
                 assert_eq!(pool.unused_count(), count - 1);
             }
         }
-    }
-
-    #[test]
-    fn a_small_response_is_not_streamed() {
-        let (body_chunks, mut received) = BodyChunks::new();
-        assert_eq!(build_response(Some(body_chunks), 10).streamed_bytes, 0);
-        assert!(received.try_recv().is_err());
     }
 
     #[test]

@@ -58,9 +58,9 @@ use std::sync::Arc;
 
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::openapi::{Document, create_document};
-use sluice_http::peer::endpoints::PeerEndpoint;
+use sluice_http::peer::PeerService;
 use sluice_http::route::PortKind;
-use sluice_http::service::{PortHandler, PortService, RequestSource};
+use sluice_http::service::{PortHandler, PortService};
 use sluice_http::state::AppState;
 
 /// All APIs, in the order in which `/docs` shows them. Their tags are the names of the guides.
@@ -87,7 +87,7 @@ static APIS: &[&ApiDefinition] = &[
     &docs::API,
 ];
 
-/// What the port for other nodes has besides the requests that are forwarded unchanged.
+/// What the port for other nodes has besides the routes that are served at an owner.
 static PEER_APIS: &[&ApiDefinition] = &[
     &sessions::PEER_API,
     &produce::PEER_API,
@@ -98,22 +98,14 @@ static PEER_APIS: &[&ApiDefinition] = &[
 
 /// Returns the handler of a port for clients or operators.
 pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
-    let source = RequestSource::Clients(port);
     let apis = APIS.iter().copied().filter(|api| api.is_on_port(port));
-    let service = PortService::new(state, apis, source);
+    let service = PortService::new(state, apis, port);
     Rc::new(move |http| Box::pin(Rc::clone(&service).serve(http)))
 }
 
-/// Returns the handler of the port for other nodes: forwarded requests, typed calls, Raft messages
-/// and delivery acknowledgements.
-pub fn peer_handler(state: &Arc<AppState>) -> PortHandler {
-    let apis = APIS.iter().chain(PEER_APIS).copied();
-    let service = PortService::new(state, apis, RequestSource::Peers);
-    let state = Arc::clone(state);
-    Rc::new(move |http| match PeerEndpoint::find(http.path()) {
-        Some(endpoint) => Box::pin(endpoint.serve(Arc::clone(&state), http)),
-        None => Box::pin(Rc::clone(&service).serve(http)),
-    })
+/// Returns the service of the port for other nodes.
+pub fn peer_service(state: &Arc<AppState>) -> Rc<PeerService> {
+    PeerService::new(state, APIS.iter().chain(PEER_APIS).copied())
 }
 
 /// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need

@@ -28,7 +28,7 @@ pub enum JsonDialect {
 }
 
 /// The formats of keys and values in a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MessageFormat {
     pub key: Format,
     /// The format of values. `None` means JSON if the value is JSON, otherwise text.

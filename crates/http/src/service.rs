@@ -1,4 +1,4 @@
-//! Serves a request from its arrival to its response, in the same way for every route.
+//! Serves a client's request from its arrival to its response, in the same way for every route.
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
@@ -14,7 +14,6 @@ use actix_web::http::{Method, StatusCode};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::Caller;
-use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
 use tokio::time::Instant;
@@ -26,16 +25,15 @@ use crate::connection::usage::{ConnectionUse, RequestPlace};
 use crate::connection::{
     SendState, allows_keep_alive, has_outdated_certificate, set_last_response, take_connection_data,
 };
-use crate::error::{Applied, Code, Origin, Problem};
+use crate::error::{Code, Origin, Problem};
 use crate::event_stream::{Framing, StreamStart, accept_last_event_id_parameter};
-use crate::peer::{PeerCredentials, SERVED_MICROS, endpoints, forwarded_sender};
+use crate::reply::Reply;
 use crate::reply::content_negotiation::{ContentEncoding, accepts};
-use crate::reply::{Reply, streamed_body};
 use crate::request::context::{REQUEST_ID, RequestContext};
 use crate::request::query::take_parameter;
 use crate::request::record::RequestRecord;
-use crate::request::span::{begin_trace, note_outcome, request_id, request_span};
-use crate::request::times::{received_at_entry, times_before_parsing};
+use crate::request::span::{RequestLabels, note_outcome, request_id};
+use crate::request::times::times_before_parsing;
 use crate::route::table::{PathRoutes, RouteTable, decoded_path, parameter};
 use crate::route::{PortKind, ResponseType, Route, RouteAccess};
 use crate::state::AppState;
@@ -48,7 +46,7 @@ pub type PortHandler = Rc<dyn Fn(Request) -> LocalBoxFuture<'static, HttpRespons
 pub struct PortService {
     state: Arc<AppState>,
     routes: RouteTable,
-    source: RequestSource,
+    port: PortKind,
 }
 
 /// A request that has arrived, with what is known of it before it is parsed.
@@ -64,27 +62,16 @@ struct ReceivedRequest<'a> {
     trace: &'a TraceSpan,
 }
 
-/// Whether the requests on a port come from clients or from other nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestSource {
-    /// Clients or operators, on this port.
-    Clients(PortKind),
-    /// Other nodes, which forward requests of their clients.
-    Peers,
-}
-
 impl PortService {
     pub fn new(
         state: &Arc<AppState>,
         apis: impl Iterator<Item = &'static ApiDefinition>,
-        source: RequestSource,
+        port: PortKind,
     ) -> Rc<Self> {
         Rc::new(Self {
             state: Arc::clone(state),
-            routes: RouteTable::new(apis, |route| {
-                source != RequestSource::Peers || route.is_forwarded
-            }),
-            source,
+            routes: RouteTable::new(apis),
+            port,
         })
     }
 
@@ -114,11 +101,14 @@ impl PortService {
         {
             path = other;
         }
-        let trace = begin_trace(state, &http, path, self.source, &request_id);
-        let span = request_span(state, &http, path.template, &request_id, &trace);
-        let is_from_client = self.source != RequestSource::Peers;
-        let closes_connection = has_outdated_certificate(&data, &*state.clock)
-            || is_from_client && !allows_keep_alive(&http);
+        let labels = RequestLabels::of(&http, &request_id);
+        let trace = match path.route(http.method()) {
+            Some(route) if self.port == PortKind::Client => labels.begin_trace(state, route),
+            _ => TraceSpan::default(),
+        };
+        let span = labels.log_span(state, path.template, &trace);
+        let closes_connection =
+            has_outdated_certificate(&data, &*state.clock) || !allows_keep_alive(&http);
         let place = RequestPlace::new(data.get::<ConnectionUse>().cloned());
         place.track_body(&mut http);
         let received = ReceivedRequest {
@@ -131,13 +121,8 @@ impl PortService {
             certificate: data.get(),
             trace: &trace,
         };
-        let mut response = match self.source {
-            RequestSource::Clients(port) => {
-                let serving = self.serve_client(port, received, connection.clone());
-                serving.instrument(span).await
-            }
-            RequestSource::Peers => self.serve_peer(received).instrument(span).await,
-        };
+        let serving = self.serve_client(self.port, received, connection.clone());
+        let mut response = serving.instrument(span).await;
         response.headers_mut().insert(REQUEST_ID, request_id);
         if is_negotiated {
             response
@@ -274,86 +259,6 @@ impl PortService {
             None => reply,
         })
     }
-
-    async fn serve_peer(self: &Rc<Self>, received: ReceivedRequest<'_>) -> HttpResponse<BoxBody> {
-        let state = &self.state;
-        let http = received.http;
-        let decoded_path = received.decoded_path;
-        if let Err(refused) = endpoints::check_peer(state, http.headers()) {
-            return *refused;
-        }
-        endpoints::apply_piggybacked_acks(state, http.headers());
-        let entry_node = PeerCredentials::sender(http.headers()).parse().ok();
-        let pending_acks = state.pending_acks.through(entry_node);
-        let (response_chunks, mut chunks) = BodyChunks::new();
-        let route = find_route(received.path, &http);
-        let service = Rc::clone(self);
-        let request_id = received.request_id.clone();
-        let sender = forwarded_sender(http.headers());
-        let caller = match &route {
-            Ok(route) if route.access == RouteAccess::Public => Ok(Caller::UNRESTRICTED),
-            _ => state.access.identify_forwarded(sender),
-        };
-        let place = caller.as_ref().map_or(Ok(()), |caller| {
-            received.place.take(caller.sharing_principal())
-        });
-        let dialect = received.path.dialect;
-        let responding = async move {
-            let problem_reply = |problem| problem_reply(problem, dialect);
-            let route = route?;
-            let state = &service.state;
-            let caller = caller.map_err(|refused| problem_reply(refused.into()))?;
-            let received_at = received_at_entry(http.headers());
-            let mut request = RequestContext::new(
-                Arc::clone(state),
-                route,
-                http,
-                decoded_path,
-                request_id,
-                received_at,
-                RoutedRequest::from_other_node(caller),
-            );
-            request.dialect = dialect;
-            request.response_chunks = Some(response_chunks);
-            request.place = place;
-            match (route.handler)(request).await {
-                // Between nodes, 421 stands for every reason why another node must serve it.
-                Err(problem) if problem.code.applied() == Applied::NotHere => {
-                    Ok(Reply::misdirected(None))
-                }
-                responded => responded.map_err(problem_reply),
-            }
-        };
-        let mut responding = Box::pin(
-            received
-                .trace
-                .scope(catch_panic(responding, dialect))
-                .in_current_span(),
-        );
-        let responded = tokio::select! {
-            biased;
-            responded = &mut responding => responded,
-            Some(first_chunk) = chunks.recv() => {
-                let responding = async move { responding.await.ok() };
-                return streamed_body::stream_response(first_chunk, chunks, responding, &pending_acks);
-            }
-        };
-        let mut reply = match responded {
-            Ok(reply) => reply.prepend_unsent(&mut chunks),
-            Err(refused) => *refused,
-        };
-        if !reply.check_before_sending().await {
-            // Another node owns the session by now.
-            reply = Reply::misdirected(None);
-        }
-        note_outcome(received.trace, &reply);
-        let mut response = reply.into_peer_response(&pending_acks);
-        let served_micros = received.started_at.elapsed().as_micros();
-        if let Ok(served_micros) = served_micros.to_string().parse() {
-            response.headers_mut().insert(SERVED_MICROS, served_micros);
-        }
-        response
-    }
 }
 
 /// Returns the route of a path for the method of a request.
@@ -444,7 +349,7 @@ async fn admit_caller(
 }
 
 /// Runs the work, and turns a panic into an internal error.
-async fn catch_panic<T>(
+pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = Result<T, Box<Reply>>>,
     dialect: &Dialect,
 ) -> Result<T, Box<Reply>> {
@@ -457,7 +362,7 @@ async fn catch_panic<T>(
         })
 }
 
-fn problem_reply(problem: Problem, dialect: &Dialect) -> Box<Reply> {
+pub(crate) fn problem_reply(problem: Problem, dialect: &Dialect) -> Box<Reply> {
     log_problem(&problem);
     Box::new(Reply::problem(&problem, dialect))
 }
@@ -539,11 +444,10 @@ mod tests {
 
     #[actix_web::test]
     async fn an_api_has_its_own_media_types_and_error_body() {
-        let source = RequestSource::Clients(PortKind::Client);
         let service = PortService::new(
             &AppState::for_tests(),
             [&API, &OTHER_API].into_iter(),
-            source,
+            PortKind::Client,
         );
         let send = async |path: &str, content_type: &'static str, accept: &'static str| {
             let request = TestRequest::post().uri(path).set_payload("[1]");
@@ -572,11 +476,8 @@ mod tests {
 
     #[actix_web::test]
     async fn a_panic_is_500_and_the_worker_goes_on() {
-        let service = PortService::new(
-            &AppState::for_tests(),
-            [&API].into_iter(),
-            RequestSource::Clients(PortKind::Client),
-        );
+        let service =
+            PortService::new(&AppState::for_tests(), [&API].into_iter(), PortKind::Client);
         for _ in 0..2 {
             let request = TestRequest::get().uri("/panics").to_request();
             let response = Rc::clone(&service).serve(request).await;

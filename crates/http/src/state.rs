@@ -8,9 +8,7 @@ use sluice_services::Services;
 use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
-use crate::peer::{
-    ForwardMetrics, PeerAuth, PeerClient, PeerCredentials, PendingAcks, RejectedPeers,
-};
+use crate::peer::{ForwardMetrics, PeerClient, credentials};
 use crate::readiness::{ClientWorkers, ReadinessLog};
 use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
@@ -35,37 +33,21 @@ pub struct AppState {
 
     /// The client for other nodes.
     pub peers: PeerClient,
-    /// The credentials of this node, and the check of those that other nodes send.
-    pub peer_auth: PeerAuth,
-    /// The delivery acknowledgements that other nodes still have to send for responses of this
-    /// node.
-    pub pending_acks: PendingAcks,
-    /// Senders that are not members of this cluster. Each is logged once.
-    pub rejected_peers: RejectedPeers,
-}
-
-/// The reason why the state cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub enum StateError {
-    #[error("the HTTP client for other nodes cannot be created")]
-    Peers(#[from] reqwest::Error),
-    #[error("metrics cannot be registered")]
-    Metrics(#[from] prometheus::Error),
+    /// The server for the calls of other nodes.
+    pub peer_server: sluice_transport::Server,
 }
 
 impl AppState {
     /// # Errors
-    /// If the client for other nodes cannot be created, or the metrics cannot be registered.
+    /// If the metrics cannot be registered.
     pub fn new(
         services: Services,
         connector: PeerConnector,
         max_streams: usize,
         is_dev: bool,
-    ) -> Result<Self, StateError> {
+    ) -> Result<Self, prometheus::Error> {
         let config = &services.config;
         let metrics = &services.metrics;
-        let credentials = PeerCredentials::of(&config.cluster);
-        let peer_auth = PeerAuth::new(credentials, services.identity.clone());
         Ok(Self {
             browser_rules: PortRules::new(config, is_dev),
             request_memory: RequestMemory::new(&config.limits),
@@ -75,14 +57,12 @@ impl AppState {
             readiness: ReadinessLog::default(),
             client_workers: ClientWorkers::default(),
             peers: PeerClient::new(
-                peer_auth.clone(),
+                &config.cluster,
                 connector,
                 services.response_budget.clone(),
                 ForwardMetrics::register(metrics)?,
-            )?,
-            peer_auth,
-            pending_acks: PendingAcks::new(),
-            rejected_peers: RejectedPeers::default(),
+            ),
+            peer_server: sluice_transport::Server::new(credentials(&config.cluster), config.limits.connections() as usize),
             services,
         })
     }

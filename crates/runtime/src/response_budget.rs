@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use sluice_types::PrincipalName;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 
 use crate::work::{self, Allowance, Stop};
 use crate::{BlockingError, Budget, Reservation};
@@ -22,14 +22,7 @@ const MAX_EXTRA_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct ResponseBudget {
     bytes: Budget,
-    waiters: Arc<Waiters>,
-}
-
-#[derive(Debug)]
-struct Waiters {
-    freed: Notify,
-    /// The permit that lets one response at a time exceed the limit, so that it can be completed.
-    over_limit: Arc<Semaphore>,
+    freed: Arc<Notify>,
 }
 
 impl ResponseBudget {
@@ -37,10 +30,7 @@ impl ResponseBudget {
     pub fn new(limit: u64) -> Self {
         Self {
             bytes: Budget::bytes(limit),
-            waiters: Arc::new(Waiters {
-                freed: Notify::new(),
-                over_limit: Arc::new(Semaphore::new(1)),
-            }),
+            freed: Arc::default(),
         }
     }
 
@@ -55,7 +45,7 @@ impl ResponseBudget {
     #[must_use]
     pub fn of(&self, principal: Option<&PrincipalName>) -> Self {
         Self {
-            waiters: Arc::clone(&self.waiters),
+            freed: Arc::clone(&self.freed),
             bytes: self.bytes.of(principal),
         }
     }
@@ -64,7 +54,7 @@ impl ResponseBudget {
     /// one share together, so that they leave half of the budget to responses that do not wait.
     pub fn waiting_share(&self, principal: Option<&PrincipalName>) -> WaitingShare {
         WaitingShare(Self {
-            waiters: Arc::clone(&self.waiters),
+            freed: Arc::clone(&self.freed),
             bytes: self.bytes.share_of(principal),
         })
     }
@@ -84,7 +74,7 @@ impl ResponseBudget {
 
     fn held(&self, counted: Reservation) -> HeldBytes {
         HeldBytes {
-            waiters: Arc::clone(&self.waiters),
+            freed: Arc::clone(&self.freed),
             counted,
         }
     }
@@ -102,7 +92,7 @@ impl ResponseBudget {
         loop {
             // Register before the check, so that no notification between the check and the wait is
             // missed.
-            let mut freed = std::pin::pin!(self.waiters.freed.notified());
+            let mut freed = std::pin::pin!(self.freed.notified());
             freed.as_mut().enable();
             if let Some(held) = try_hold() {
                 return held;
@@ -193,7 +183,7 @@ impl WaitingShare {
 /// free again.
 #[derive(Debug)]
 pub struct HeldBytes {
-    waiters: Arc<Waiters>,
+    freed: Arc<Notify>,
     counted: Reservation,
 }
 
@@ -204,7 +194,7 @@ impl HeldBytes {
 
     fn budget(&self) -> ResponseBudget {
         ResponseBudget {
-            waiters: Arc::clone(&self.waiters),
+            freed: Arc::clone(&self.freed),
             bytes: self.counted.budget().clone(),
         }
     }
@@ -214,38 +204,13 @@ impl HeldBytes {
     }
 }
 
-/// A guard that counts a response that is still arriving, so that its length is not yet known.
+/// A guard that counts a response that is still being written, so that its length is not yet known.
 #[derive(Debug)]
 pub struct StreamedResponse {
     held: HeldBytes,
-    over_limit_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl StreamedResponse {
-    /// Waits until there is capacity for the first `length` bytes of the response, then counts them.
-    ///
-    /// No response starts without capacity. Responses that have started could wait for each other
-    /// forever, so one of them at a time continues without capacity. If the future is dropped, nothing
-    /// more is counted.
-    pub async fn hold_when_free(&mut self, length: u64) {
-        let more = length.saturating_sub(self.held.bytes());
-        if more == 0 {
-            return;
-        }
-        let budget = self.held.budget();
-        if self.held.bytes() == 0 {
-            return self.held.merge(budget.hold_when_free(more).await);
-        }
-        if self.over_limit_permit.is_none() {
-            tokio::select! {
-                biased;
-                more = budget.hold_when_free(more) => return self.held.merge(more),
-                permit = Arc::clone(&budget.waiters.over_limit).acquire_owned() => self.over_limit_permit = permit.ok(),
-            }
-        }
-        self.held.merge(budget.hold(more));
-    }
-
     /// Counts the first `length` bytes of the response at once, even if there is no capacity.
     pub fn hold(&mut self, length: u64) {
         let more = length.saturating_sub(self.held.bytes());
@@ -265,10 +230,7 @@ impl StreamedResponse {
 
 impl From<HeldBytes> for StreamedResponse {
     fn from(held: HeldBytes) -> Self {
-        Self {
-            held,
-            over_limit_permit: None,
-        }
+        Self { held }
     }
 }
 
@@ -276,7 +238,7 @@ impl Drop for HeldBytes {
     fn drop(&mut self) {
         // The bytes must be free before those who wait for them wake up.
         self.counted.release();
-        self.waiters.freed.notify_waiters();
+        self.freed.notify_waiters();
     }
 }
 
@@ -361,32 +323,6 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none(), "three are free");
         drop(first);
         assert!(waiting.as_mut().now_or_never().is_some());
-    }
-
-    #[test]
-    fn one_streamed_response_at_a_time_may_exceed_the_budget() {
-        let budget = ResponseBudget::new(10);
-        let free = || budget.bytes.headroom();
-        let mut responses = [(); 3].map(|()| StreamedResponse::from(budget.hold(3)));
-        let [first, second, third] = &mut responses;
-        third.hold_when_free(4).now_or_never().unwrap();
-        assert_eq!(free(), 0);
-        let mut new = StreamedResponse::from(budget.hold(0));
-        assert!(
-            new.hold_when_free(1).now_or_never().is_none(),
-            "it has not begun"
-        );
-        first.hold_when_free(5).now_or_never().unwrap();
-        first.hold_when_free(100).now_or_never().unwrap();
-        assert!(second.hold_when_free(4).now_or_never().is_none());
-        second.hold_when_free(3).now_or_never().unwrap();
-        let [first, mut second, third] = responses;
-        let whole = first.finish();
-        second.hold_when_free(20).now_or_never().unwrap();
-        drop((whole, third));
-        assert!(budget.hold_when_free(1).now_or_never().is_none());
-        drop(second);
-        assert_eq!(free(), 10);
     }
 
     #[test]

@@ -16,6 +16,7 @@ spec:
       port: {{ int .Values.ports.internal }}
       targetPort: internal
       protocol: TCP
+      appProtocol: tcp
     - name: admin
       port: {{ int .Values.ports.admin }}
       targetPort: admin

@@ -145,7 +145,7 @@ pub(super) fn log_listening(
         http_scheme = security.client.scheme(),
         %admin,
         admin_scheme = security.admin.scheme(),
-        internal_scheme = internal.as_ref().map(|_| security.cluster.scheme()),
+        internal_tls = internal.as_ref().map(|_| security.cluster.uses_tls()),
         internal,
         "listening"
     );

@@ -16,9 +16,9 @@ use prometheus::Registry;
 use sluice_admission::AccessControl;
 use sluice_cluster::{ClusterClock, ClusterMember, NodeHealth, NodeInfo, UNUSED_ADDRESS};
 use sluice_config::{ClusterSettings, Config, LimitSettings};
-use sluice_http::peer::{HttpTransport, PeerCredentials};
+use sluice_http::peer::RaftTransport;
 use sluice_http::route::PortKind;
-use sluice_http::state::{AppState, StateError};
+use sluice_http::state::AppState;
 use sluice_http::tls::{PortSecurity, TlsMetrics};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
@@ -31,7 +31,7 @@ use connections::ConnectionMetrics;
 pub(crate) use listen::{ADMIN_BIND, HTTP_BIND, ReservedAddress};
 use listen::{Listeners, log_listening};
 pub use running_node::RunningNode;
-use server::serve;
+use server::{serve, serve_peers};
 pub use start_error::StartError;
 
 /// The memory for the connections of the admin port: probes, Prometheus and operators.
@@ -126,9 +126,9 @@ impl App {
         let (servers, peer_server) = serve_ports(&state, listeners, &security, &limits)?;
 
         let ownership = state.ownership.clone();
-        let pending_acks = state.pending_acks.clone();
+        let transport = state.peer_server.clone();
         state.tasks.spawn("lost_responses", async move {
-            let lose_responses = |node: &_| pending_acks.lose_responses_through(node);
+            let lose_responses = |node: &_| transport.lose_responses_through(node);
             ownership.watch_deaths(lose_responses).await;
         });
         let reload = options.reload;
@@ -160,8 +160,7 @@ async fn open_member(
     let Some(data_dir) = &cluster.data_dir else {
         return Ok(ClusterMember::standalone(&node, &SystemClock));
     };
-    let transport = HttpTransport::new(PeerCredentials::of(cluster), security.peers.clone());
-    let transport = Arc::new(transport.map_err(StateError::Peers)?);
+    let transport = Arc::new(RaftTransport::new(cluster, security.peers.clone()));
     // Heartbeats compare the clocks of the machines.
     let health = Arc::clone(health);
     let clock = Arc::new(SystemClock);
@@ -197,11 +196,9 @@ fn serve_ports(
             sluice_api::port_handler(port, &state)
         }
     };
-    // In a cluster, a request may need a second connection to be forwarded.
-    let files = 1 + u64::from(listeners.internal.is_some());
     let client_bytes = limits.client_connection_bytes();
     let peer_bytes = limits.peer_connection_bytes();
-    let of_clients = ports.port("client", max.connections, max.streams, files, client_bytes);
+    let of_clients = ports.port("client", max.connections, max.streams, 1, client_bytes);
     let mut shared_ports = vec![of_clients.clone()];
     let client = serve(
         listeners.http,
@@ -224,13 +221,12 @@ fn serve_ports(
         let state = Arc::clone(state);
         let of_peers = ports.port("peer", max.connections, 0, 1, peer_bytes);
         shared_ports.push(of_peers.clone());
-        serve(
-            vec![listener],
-            settings,
+        serve_peers(
+            listener,
             core_count(),
             of_peers,
             &security.cluster,
-            move || sluice_api::peer_handler(&state),
+            move || sluice_api::peer_service(&state),
         )
     });
     let watch = capacity::watch(shared_ports, *max, state.kafka.blocking.clone());

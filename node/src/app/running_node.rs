@@ -109,19 +109,19 @@ impl RunningNode {
             tracing::warn!("not all sessions ended before the drain timeout");
         }
         close_ports(&self.servers, deadline).await;
+        // If an owner gets no delivery acknowledgement, the records are delivered again.
+        if timeout_at(deadline.instant(), state.peers.flush())
+            .await
+            .is_err()
+        {
+            tracing::warn!("not all delivery acknowledgements reached the owners of the sessions");
+        }
         if has_joined && have_sessions_ended {
             self.record_stop(deadline).await;
         }
         // The internal port closes last, because clients may still wait for responses from other
         // nodes.
         close_ports(self.peer_server.as_slice(), deadline).await;
-        // If an owner gets no delivery acknowledgement, the records are delivered again.
-        if timeout_at(deadline.instant(), state.peers.flushed())
-            .await
-            .is_err()
-        {
-            tracing::warn!("not all delivery acknowledgements reached the owners of the sessions");
-        }
         // No new records can arrive now. This waits for Kafka to acknowledge the accepted ones.
         let unacknowledged = state.guarded.flush(deadline).await;
         if unacknowledged > 0 {
@@ -219,7 +219,7 @@ async fn request_drain(agent: &NodeAgent, name: &NodeName) -> Result<(), NodeCha
 mod tests {
     use sluice_cluster::{ClusterMember, NodeHealth, NodeInfo};
     use sluice_config::{Config, Env, Flags};
-    use sluice_http::peer::{HttpTransport, PeerCredentials};
+    use sluice_http::peer::RaftTransport;
     use sluice_http::tls::PeerConnector;
     use sluice_raft::{Command, CommandOutcome, NodeState};
     use sluice_types::{Clock, SystemClock};
@@ -241,8 +241,7 @@ mod tests {
             address: "localhost:1".parse().unwrap(),
             capacity: 1,
         };
-        let credentials = PeerCredentials::new(cluster.id.clone(), name.clone(), Vec::new());
-        let transport = Arc::new(HttpTransport::new(credentials, PeerConnector::plain()).unwrap());
+        let transport = Arc::new(RaftTransport::new(&cluster, PeerConnector::plain()));
         let node_health = Arc::new(NodeHealth::register(&prometheus::Registry::new()).unwrap());
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let opened = ClusterMember::open(

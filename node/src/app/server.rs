@@ -1,4 +1,4 @@
-//! Serves HTTP on the ports of a node.
+//! Serves the ports of a node: HTTP for clients and operators, and the transport for other nodes.
 
 use std::convert::Infallible;
 use std::io;
@@ -14,9 +14,10 @@ use actix_web::body::BoxBody;
 use actix_web::dev::Server;
 use futures::FutureExt;
 use sluice_config::HttpSettings;
-use sluice_http::connection::Connection;
 use sluice_http::connection::expect_continue;
 use sluice_http::connection::usage::ConnectionUse;
+use sluice_http::connection::{Connection, limit_send_delay};
+use sluice_http::peer::PeerService;
 use sluice_http::service::PortHandler;
 use sluice_http::tls::Acceptor;
 use socket2::{SockRef, TcpKeepalive};
@@ -35,11 +36,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// `TCP_USER_TIMEOUT` would do the same, but Linux would also close the connection of a client
 /// whose receive buffer is full for that long, although it reads slowly.
 const KEEPALIVE_PROBES: u32 = 3;
-
-/// The maximum number of unsent bytes that the kernel buffers for a connection. Without this limit,
-/// it buffers up to 4 MB, which would count as delivered long before the client has them.
-#[cfg(target_os = "linux")]
-const MAX_UNSENT_BYTES: u32 = 64 * 1024;
 
 /// How long a connection may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -134,6 +130,45 @@ pub(super) fn serve(
     Ok(server.run())
 }
 
+/// Creates the server for other nodes. The caller must run it. Each worker thread calls
+/// `new_service` once.
+pub(super) fn serve_peers(
+    listener: TcpListener,
+    workers: usize,
+    connections: PortConnections,
+    acceptor: &Acceptor,
+    new_service: impl Fn() -> Rc<PeerService> + Clone + Send + 'static,
+) -> io::Result<Server> {
+    let server = Server::build()
+        .workers(workers)
+        .max_concurrent_connections(connections.max().div_ceil(workers))
+        .shutdown_timeout(CLOSE_TIMEOUT.as_secs())
+        .disable_signals();
+    let shutdown = server.graceful_shutdown_signal();
+    let acceptor = acceptor.clone();
+    let serve_connection = move |service: Rc<PeerService>, stream: TcpStream| {
+        let acceptor = acceptor.clone();
+        let shutdown = shutdown.clone();
+        let address = stream.peer_addr().ok().map(|peer| peer.ip());
+        let descriptor = stream.as_raw_fd().unsigned_abs().into();
+        connections.track(address, descriptor, |usage| async move {
+            limit_send_delay(&stream);
+            if let Ok(mut connection) = acceptor.accept(stream).await {
+                connection.usage = Some(usage);
+                service.serve(connection, shutdown.notified()).await;
+            }
+        })
+    };
+    let server = server.listen("peers", listener, move || {
+        let service = new_service();
+        let serve_connection = serve_connection.clone();
+        fn_service(move |stream: TcpStream| {
+            serve_connection(Rc::clone(&service), stream).map(Ok::<_, Infallible>)
+        })
+    })?;
+    Ok(server.run())
+}
+
 /// Logs why the HTTP server has refused a request by itself. Its response does not say so.
 fn log_invalid_request(error: &DispatchError, address: Option<IpAddr>) {
     let address = address.map(tracing::field::display);
@@ -155,10 +190,8 @@ fn set_socket_options(stream: &TcpStream) {
         .with_time(KEEPALIVE_IDLE)
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
-    let _ = stream.set_nodelay(true);
     let _ = socket.set_tcp_keepalive(&keepalive);
-    #[cfg(target_os = "linux")]
-    let _ = socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
+    limit_send_delay(stream);
 }
 
 #[cfg(test)]

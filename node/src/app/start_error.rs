@@ -3,7 +3,6 @@
 use std::io;
 use std::net::SocketAddr;
 
-use sluice_http::state::StateError;
 use sluice_http::tls::TlsError;
 use sluice_raft::VolumeError;
 
@@ -39,8 +38,6 @@ pub enum StartError {
     Advertise(#[source] sluice_raft::InvalidAddress),
     #[error(transparent)]
     Services(#[from] sluice_services::StartError),
-    #[error(transparent)]
-    State(#[from] StateError),
     /// A metric cannot be registered, because its name is already in use.
     #[error("metrics cannot be registered")]
     Metrics(#[from] prometheus::Error),

@@ -143,7 +143,7 @@ async fn nodes_serve_each_other_over_tls_and_nobody_without_a_certificate() {
     let lines = cluster.node(0).log_lines();
     let listening = lines.iter().find(|line| line["message"] == "listening");
     let listening = listening.unwrap();
-    assert_eq!(listening["internal_scheme"], "https");
+    assert_eq!(listening["internal_tls"], true);
     let address = listening["internal"].as_str().unwrap();
     let client = |own: Option<&TestCertificate>| {
         ApiClient::with_tls(format!("https://{address}"), ca.client(own))
@@ -156,7 +156,11 @@ async fn nodes_serve_each_other_over_tls_and_nobody_without_a_certificate() {
     ] {
         assert!(!is_served(&stranger).await);
     }
-    assert!(is_served(&client(Some(&ca.issue()))).await);
+    // Only a client with a certificate of the CA gets as far as the handshake between nodes.
+    let after_tls = "it does not speak the protocol between Sluice nodes";
+    assert!(!cluster.node(0).log_contains(after_tls));
+    assert!(!is_served(&client(Some(&ca.issue()))).await);
+    cluster.node(0).wait_for_log(after_tls).await;
 }
 
 #[tokio::test]

@@ -209,23 +209,3 @@ async fn a_node_that_stops_hands_its_sessions_over_with_exact_positions() {
     println!("stopped in {:?}", began.elapsed());
     client.delete(&id).await.expect(204);
 }
-
-#[tokio::test]
-async fn a_request_without_the_cluster_secret_is_refused_on_the_internal_port() {
-    let kafka = TestKafka::shared().await;
-    let cluster = LocalCluster::start(kafka).await;
-    let internal = cluster.nodes[0].log_lines();
-    let internal = internal
-        .iter()
-        .find(|line| line["message"] == "listening")
-        .unwrap();
-    let stranger = ApiClient::new(format!("http://{}", internal["internal"].as_str().unwrap()));
-    for path in ["/raft", "/api/consumers/subscribe", "/raft"] {
-        let refused = stranger.call(Method::POST, path, json!({})).await;
-        assert_eq!(refused.status(), Some(401), "{path}");
-    }
-    let refusal = "refused a request on the internal port";
-    cluster.nodes[0].wait_for_log(refusal).await;
-    let reported = cluster.nodes[0].log().matches(refusal).count();
-    assert_eq!(reported, 1, "this is logged once");
-}

@@ -240,7 +240,6 @@ fn poll() -> PollRequest {
         writer: Arc::new(TestWriter),
         cursor: None,
         shared: None,
-        body_chunks: None,
         principal: None,
         trace: Default::default(),
     }

@@ -285,7 +285,6 @@ async fn consume(
             idle_gap: IDLE_GAP,
             join_timeout: times.join_time_left,
         }),
-        body_chunks: None,
         principal: request.caller().sharing_principal().cloned(),
     };
     let response = session.poll(poll, times.work_deadline).await?;

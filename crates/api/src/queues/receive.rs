@@ -125,8 +125,9 @@ struct QueueMessage {
     record: Record,
 }
 
-/// The body of a receive request, with the defaults filled in.
-#[derive(Clone, Debug, PartialEq)]
+/// The body of a receive request, with the defaults filled in. It is also what the owner gets from
+/// another node, so a new field needs `#[serde(default)]`.
+#[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
 pub(super) struct ReceiveParameters {
     pub(super) template: QueueTemplate,
     pub(super) receive: Receive,
@@ -201,10 +202,13 @@ struct ReceiveInput {
 impl Input for ReceiveInput {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::of(request)?;
-        let body = request.read_json().await?;
-        let is_new = queue.known.is_none();
-        let errors = request.query_errors();
-        let parameters = parse(body, &queue.name, is_new, errors)?;
+        let parameters = if request.routed().is_forwarded() {
+            request.read_arguments().await?
+        } else {
+            let body = request.read_json().await?;
+            let is_new = queue.known.is_none();
+            parse(body, &queue.name, is_new, request.query_errors())?
+        };
         if parameters.format.needs_schemas() && !request.state().kafka.has_schema_registry() {
             return Err(schema_registry_not_configured());
         }
@@ -269,6 +273,10 @@ impl ReceiveInput {
 impl RoutedInput for ReceiveInput {
     /// `None` if the queue has been deleted meanwhile.
     type Target = Result<Option<Queue>, Problem>;
+
+    fn arguments(&self) -> Option<&impl Serialize> {
+        Some(&self.parameters)
+    }
 
     async fn find_target(
         &self,

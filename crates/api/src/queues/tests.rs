@@ -36,6 +36,25 @@ fn configuration(body: Value) -> Result<QueueSpec, Problem> {
     configuration::parse(Some(body), &jobs(), FieldErrors::default())
 }
 
+/// Nodes of two releases share a cluster during an upgrade.
+#[test]
+fn the_recorded_arguments_of_a_receive_can_be_read() {
+    let recorded = r#"{
+        "template": {"topics": ["orders"], "order": "key"},
+        "receive": {"max_messages": 5, "worker": "w", "visibility": {"secs": 2, "nanos": 0}},
+        "wait": {"secs": 1, "nanos": 0},
+        "ack": [],
+        "format": {"key": "string", "value": "string", "dialect": "Sluice",
+                   "protobuf": {"names": "json", "defaults": false}},
+        "headers_format": "Object"
+    }"#;
+    let body = json!({"topics": ["orders"], "order": "key", "max_records": 5, "worker": "w",
+                      "visibility_ms": 2_000, "timeout_ms": 1_000, "ack": []});
+    let queue = "jobs".parse().unwrap();
+    let parsed = receive::parse(Some(body), &queue, false, FieldErrors::default());
+    assert_eq!(parsed.unwrap(), serde_json::from_str(recorded).unwrap());
+}
+
 #[test]
 fn a_receive_request_needs_no_field() {
     let defaults = receive::parse(None, &jobs(), true, FieldErrors::default()).unwrap();

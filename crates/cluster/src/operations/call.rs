@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use sluice_access_rules::{AccessDenied, Caller};
-use sluice_actors::{BodyChunks, SessionError};
+use sluice_actors::SessionError;
 use tokio::time::Instant;
 
 use super::{Effect, RequestTimes, TimeLimit};
@@ -27,9 +27,6 @@ pub struct Call<'a> {
     pub client_address: Option<IpAddr>,
     /// The most bytes of records that the node accepts which has forwarded the call.
     pub max_response_bytes: NonZeroU64,
-    /// The channel for the first parts of a large response to that node, while the rest is being
-    /// written.
-    pub response_chunks: Option<BodyChunks>,
 }
 
 impl Call<'_> {
@@ -42,7 +39,6 @@ impl Call<'_> {
             traceparent: None,
             client_address: None,
             max_response_bytes: NonZeroU64::MAX,
-            response_chunks: None,
         }
     }
 

@@ -63,10 +63,8 @@ impl<O: PollOptions> PeerCall for Poll<O> {
 #[derive(Debug)]
 pub struct Polled {
     pub summary: PollSummary,
-    /// What the writer has written, without the part in `streamed_bytes`.
+    /// What the writer has written.
     pub body: Vec<Bytes>,
-    /// How many bytes were sent through [`Call::response_chunks`].
-    pub streamed_bytes: usize,
     pub ack: PollAck,
 }
 
@@ -79,7 +77,6 @@ impl From<PollResponse> for Polled {
                 generation: response.generation,
             },
             body: response.body,
-            streamed_bytes: response.streamed_bytes,
             ack: PollAck::Local(response.delivery_ack),
         }
     }
@@ -158,7 +155,6 @@ impl<P, O: PollOptions> Polling<'_, '_, P, O> {
             writer,
             cursor: poll.after.clone(),
             shared: None,
-            body_chunks: call.response_chunks.clone(),
             principal: call.caller().sharing_principal().cloned(),
             trace: TraceSpan::current(),
         };
@@ -212,7 +208,6 @@ impl<P: Peers, O: PollOptions> RoutedOperation for Polling<'_, '_, P, O> {
             Ok(value.zip(ack).map(|(summary, ack)| Polled {
                 summary,
                 body,
-                streamed_bytes: 0,
                 ack: PollAck::Remote(ack),
             }))
         }))

@@ -18,7 +18,7 @@
 //!   ----------------------------  ----------  --------------------------------------------------
 //!   a response, or most errors                the caller gets it
 //!   it is not the owner, or it    NotHere     another attempt, when the local registry is up to
-//!     is shutting down (421)                    date
+//!     is shutting down                          date
 //!   unreachable                   NotHere     another attempt; the node is avoided for a moment
 //!   `no_quorum`                   CutOff      another attempt, if this node is not cut off too
 //!   `outcome_unknown`             Unknown     the same, except for `WriteOnce`

@@ -62,7 +62,7 @@ pub struct KnownQueue {
 }
 
 /// A request for messages.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Receive {
     /// At least 1.
     pub max_messages: usize,

@@ -44,7 +44,7 @@ pub enum PutMode {
 }
 
 /// What a worker expects of its queue. With `topics`, it creates one that does not exist.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct QueueTemplate {
     /// An existing queue can have more.
     pub topics: Option<BTreeSet<TopicName>>,

@@ -39,6 +39,12 @@ use crate::tls::ClientCertificate;
 /// parses all that it has read, which can be thousands.
 const MAX_PIPELINED: usize = 128;
 
+/// The maximum number of unsent bytes that the kernel buffers for a connection. Without this limit,
+/// it buffers up to 4 MB, which would count as delivered long before a client has them. Between
+/// nodes, other calls would wait behind them.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 64 * 1024;
+
 /// A connection that the HTTP server reads and writes. If the client stalls while data is written,
 /// the write fails, and the HTTP server closes the connection.
 pub struct Connection {
@@ -148,6 +154,11 @@ impl Connection {
         Some(ClientCertificate::new(chain.first()?.clone()))
     }
 
+    /// Returns the bare stream, for the transport between nodes.
+    pub(crate) fn into_stream(self) -> Box<dyn sluice_transport::Stream> {
+        Box::new(self.stream)
+    }
+
     /// Flushes the stream, and then writes up to `length` bytes with `write`. Without the flush, the
     /// TLS library would take more while the client reads nothing.
     fn flush_and_write(
@@ -198,6 +209,14 @@ impl Connection {
         ready!(self.stall_timer.poll_stalled(cx, progress));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, ClientStalled)))
     }
+}
+
+/// Lets the kernel send data at once, and buffer little. Errors are ignored, because some sandboxes
+/// do not support these options.
+pub fn limit_send_delay(stream: &TcpStream) {
+    let _ = stream.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
 }
 
 /// Takes the data of its connection out of a request. From then on, the connection can count its

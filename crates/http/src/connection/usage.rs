@@ -51,7 +51,7 @@ pub enum Client {
 pub struct UseSummary {
     pub client: Client,
     pub used_at: Instant,
-    /// Whether none of its requests has a place.
+    /// Whether none of its requests has a place, and no other node uses it.
     pub is_unused: bool,
     /// Whether it has unsent or unprocessed data now, and not just the buffer of an earlier request.
     pub has_backlog: bool,
@@ -69,6 +69,7 @@ struct UseState {
     /// The places for requests on this port.
     places: Budget<Count>,
     held_places: usize,
+    is_multiplexed: bool,
     files_per_request: u64,
     /// `None` after the port has closed the connection.
     memory: Option<Reservation>,
@@ -114,6 +115,7 @@ impl ConnectionUse {
             used_at: Instant::now(),
             places,
             held_places: 0,
+            is_multiplexed: false,
             files_per_request,
             memory: Some(memory),
             received: 0,
@@ -121,6 +123,14 @@ impl ConnectionUse {
             unsent: 0,
             pipelined: 0,
         })))
+    }
+
+    /// Notes that an authenticated node uses the connection for all its calls. They need no open
+    /// files of their own, and a full port never closes the connection.
+    pub(crate) fn set_multiplexed(&self) {
+        let mut state = self.state();
+        state.is_multiplexed = true;
+        state.files_per_request = 0;
     }
 
     /// Notes that a request has arrived.
@@ -158,7 +168,7 @@ impl ConnectionUse {
         UseSummary {
             client: state.client.clone(),
             used_at: state.used_at,
-            is_unused: state.held_places == 0,
+            is_unused: state.held_places == 0 && !state.is_multiplexed,
             has_backlog: state.unsent + state.pipelined > 0 || state.received > FIRST_READ_BYTES,
             bytes: state.memory.as_ref().map_or(0, Reservation::amount),
         }

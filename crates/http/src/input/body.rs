@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use serde_json::Value;
 use sluice_runtime::{Reservation, work};
+use sluice_transport::IncomingBody;
 
 use super::json::parse;
 use crate::api_definition::Dialect;
@@ -51,19 +52,20 @@ pub async fn parse_body<T: Send + 'static>(
         .unwrap_or_else(|error| Err(Problem::internal(error.to_string())))
 }
 
-/// Reads a whole body.
-///
-/// # Errors
-/// 413 if the body has more than `limit` bytes, 400 if it is incomplete.
-pub(crate) async fn read_body(
-    payload: &mut Payload,
-    headers: &HeaderMap,
+/// Reads the body of a call from another node, after `reserve` has accepted its length.
+pub(crate) async fn read_call_body(
+    body: IncomingBody,
     limit: usize,
+    reserve: impl FnOnce(usize) -> Result<(), Problem>,
 ) -> Result<Bytes, Problem> {
-    read_body_reserving(payload, headers, limit, |_| Ok(())).await
+    if body.length() > limit {
+        return Err(body_too_large(limit));
+    }
+    reserve(body.length())?;
+    body.read().await.map_err(|_| truncated_body())
 }
 
-/// Reads a whole body like [`read_body`], and calls `reserve` before it keeps more bytes in memory.
+/// Reads a whole body, and calls `reserve` before it keeps more bytes in memory.
 ///
 /// If the length of the body is declared, this reserves twice the bytes that have arrived. It does
 /// not reserve the declared length at once, because a client that then sends nothing would take the
@@ -71,7 +73,7 @@ pub(crate) async fn read_body(
 /// at the same time, some should be completed.
 ///
 /// # Errors
-/// Those of [`read_body`], and those of `reserve`.
+/// 413 if the body has more than `limit` bytes, 400 if it is incomplete, and those of `reserve`.
 pub(crate) async fn read_body_reserving(
     payload: &mut Payload,
     headers: &HeaderMap,
@@ -190,7 +192,7 @@ mod tests {
     async fn a_truncated_body_is_reported_without_the_http_servers_message() {
         let pieces = stream::iter([Ok(Bytes::from("{")), Err(PayloadError::Incomplete(None))]);
         let mut payload = Payload::from(pieces.boxed_local());
-        let problem = read_body(&mut payload, &HeaderMap::new(), 100)
+        let problem = read_body_reserving(&mut payload, &HeaderMap::new(), 100, |_| Ok(()))
             .await
             .unwrap_err();
         assert_eq!(problem.code, Code::MalformedJson);

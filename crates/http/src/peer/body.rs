@@ -1,11 +1,11 @@
-//! Holds the body of a response, in the parts in which it was received.
+//! Holds the body of a response, in the parts in which it was written.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// An HTTP body as a sequence of non-empty parts. Responses from other nodes are not copied
-/// into one buffer, because that would cost as much as sending them.
+/// An HTTP body as a sequence of non-empty parts. They are not copied into one buffer, because that
+/// would cost as much as sending them.
 #[derive(Clone, Debug, Default)]
 pub struct Body {
     parts: VecDeque<Bytes>,
@@ -51,18 +51,6 @@ impl Body {
             end.parts.push_front(taken);
         }
         Some(end.into_bytes())
-    }
-
-    /// Drops all of the HTTP body except its last `bytes` bytes.
-    pub(crate) fn keep_last(&mut self, bytes: usize) {
-        while self.length > bytes {
-            let _ = self.take_chunk(self.length - bytes);
-        }
-    }
-
-    pub fn append(&mut self, mut other: Self) {
-        self.length += other.length;
-        self.parts.append(&mut other.parts);
     }
 
     pub(crate) fn into_parts(self) -> Vec<Bytes> {
@@ -125,17 +113,5 @@ mod tests {
             assert_eq!(body.len(), start.len());
             assert_eq!(body.into_bytes(), start);
         }
-    }
-
-    #[test]
-    fn the_end_of_a_body_may_be_kept_and_another_one_follow_it() {
-        let mut body = Body::from(Bytes::from_static(b"abc"));
-        body.push(Bytes::from_static(b"de"));
-        body.keep_last(9);
-        assert_eq!(body.len(), 5);
-        body.keep_last(3);
-        body.append(Body::from(Bytes::from_static(b"f")));
-        assert_eq!(body.len(), 4);
-        assert_eq!(body.into_bytes(), "cdef");
     }
 }

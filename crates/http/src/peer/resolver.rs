@@ -11,17 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::http::header::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use sluice_config::ClusterSettings;
 use tokio::net::lookup_host;
 use tokio::time::Instant;
-
-/// The header with the sender's advertised host name and its IP address: `HOST=IP`.
-pub(super) const REPORTED_IP: HeaderName = HeaderName::from_static("sluice-ip");
-
-/// The response header with reports of other nodes, separated by commas.
-pub(super) const RELAYED_IPS: &str = "sluice-ips";
 
 /// How long a node's own report is passed on, and preferred to those that are passed on.
 const RELAY_TTL: Duration = Duration::from_secs(1);
@@ -56,21 +49,19 @@ impl Report {
 pub(crate) struct PeerResolver(Arc<Mutex<HashMap<String, Report>>>);
 
 impl PeerResolver {
-    /// Notes the report in the headers of a request. Its sender must be authenticated.
-    pub(crate) fn note_report(&self, headers: &HeaderMap) {
-        if let Some(report) = headers.get(REPORTED_IP).and_then(|it| it.to_str().ok()) {
-            self.note(report, Source::Direct);
-        }
+    /// Notes the report of a node about itself. The node must be authenticated.
+    pub(super) fn note_report(&self, report: &str) {
+        self.note(report, Source::Direct);
     }
 
-    /// Notes the reports in a value of [`RELAYED_IPS`].
+    /// Notes the reports that another node passes on.
     pub(super) fn note_relayed(&self, reports: &str) {
         for report in reports.split(',') {
             self.note(report, Source::Relayed);
         }
     }
 
-    /// Returns the value of [`RELAYED_IPS`].
+    /// Returns the reports to pass on, separated by commas.
     pub(super) fn reports_to_relay(&self) -> String {
         let reports = self.0.lock();
         let current = reports.iter().filter(|(_, report)| report.is_current());
@@ -111,13 +102,11 @@ impl PeerResolver {
     }
 }
 
-impl Resolve for PeerResolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let resolver = self.clone();
-        Box::pin(async move {
-            // The client replaces the port.
-            let found = resolver.lookup(name.as_str(), 0).await?;
-            Ok(Box::new(found.into_iter()) as Addrs)
-        })
-    }
+/// Returns this node's report, `HOST=IP`, if it has `cluster.advertise_ip`.
+pub(super) fn own_report(cluster: &ClusterSettings) -> Option<String> {
+    let host = match &cluster.advertise {
+        Some(advertised) => &advertised.host,
+        None => cluster.node_name.as_str(),
+    };
+    Some(format!("{host}={}", cluster.advertise_ip?))
 }

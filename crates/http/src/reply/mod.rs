@@ -2,7 +2,6 @@
 
 mod compress;
 pub(crate) mod content_negotiation;
-pub(crate) mod streamed_body;
 pub mod tracked_body;
 
 use std::mem;
@@ -12,8 +11,8 @@ use actix_web::HttpResponse;
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue,
-    RETRY_AFTER, VARY,
+    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER,
+    VARY,
 };
 use bytes::{Buf, Bytes};
 use serde::Serialize;
@@ -26,24 +25,17 @@ use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
 use sluice_types::{Epoch, PrincipalName};
 use tokio::sync::mpsc::Receiver;
-use uuid::Uuid;
 
 use super::api_definition::Dialect;
 use super::connection::SendState;
 use super::error::{Code, Problem};
 use crate::event_stream::EventBody;
-use crate::peer::{
-    Body, ERROR_CODE, OWNER_EPOCH, PendingAcks, RECORD_COUNT, RESPONSE_ID, RemoteDeliveryAck,
-};
-use crate::request::unique_id::unique_id;
+use crate::peer::Body;
+use crate::peer::heads::{ResponseHead, ServedHead};
 
 use compress::{MAX_UNCOMPRESSED_BYTES, compress};
 use content_negotiation::ContentEncoding;
-use streamed_body::LastChunk;
-use tracked_body::{CLIENT_CHUNK_BYTES, PEER_CHUNK_BYTES, TrackedBody, check_connections};
-
-/// The headers of another node's response that the client gets.
-const CLIENT_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, RETRY_AFTER, ALLOW];
+use tracked_body::{TrackedBody, check_connections};
 
 /// The header with which nginx is told not to hold the parts of a response back.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -66,8 +58,8 @@ pub struct Reply {
     /// The parts of a body that is sent while the request still arrives, instead of the body.
     parts: Option<Receiver<Bytes>>,
     is_encoded: bool,
-    /// How many bytes of the body were already sent to the entry node.
-    streamed_bytes: usize,
+    /// The current epoch of a session that is not on this node.
+    owner_epoch: Option<Epoch>,
     /// The error code, if the response is an error.
     pub code: Option<Code>,
     /// How many records the request has read or written, if that is known.
@@ -188,7 +180,6 @@ impl Reply {
                 PollAck::Local(ack) => ReplyAck::Local(ack),
                 PollAck::Remote(ack) => ReplyAck::Custom(ack),
             }),
-            streamed_bytes: polled.streamed_bytes,
             ..Self::new(JSON, Bytes::new())
         };
         (reply, polled.summary)
@@ -207,25 +198,21 @@ impl Reply {
         }
     }
 
-    /// Creates a response from that of another node. Only the headers for the client are kept.
-    pub(crate) fn from_peer(
-        status: StatusCode,
-        headers: &HeaderMap,
-        body: Body,
-        ack: Option<Box<RemoteDeliveryAck>>,
-    ) -> Self {
-        let sent = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-        let for_client = CLIENT_HEADERS.into_iter().filter_map(|name| {
-            let value = headers.get(&name)?.clone();
-            Some((name, value))
-        });
+    /// Creates a response from that of another node.
+    pub(crate) fn from_peer(head: ServedHead, body: Bytes) -> Self {
+        let headers = [
+            (CONTENT_TYPE, head.content_type),
+            (RETRY_AFTER, head.retry_after),
+        ];
+        let headers = headers
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?.try_into().ok()?)));
         Self {
-            status,
-            headers: for_client.collect(),
-            body,
-            ack: ack.map(|ack| ReplyAck::Custom(ack)),
-            code: sent(ERROR_CODE).and_then(Code::from_name),
-            record_count: sent(RECORD_COUNT).and_then(|records| records.parse().ok()),
+            status: StatusCode::from_u16(head.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            headers: headers.collect(),
+            body: body.into(),
+            code: head.code.as_deref().and_then(Code::from_name),
+            record_count: head.record_count,
             ..Self::default()
         }
     }
@@ -235,13 +222,12 @@ impl Reply {
         Self::default().with_status(StatusCode::NO_CONTENT)
     }
 
-    /// Creates the response 421 for the node that has forwarded the request: the session is not on
+    /// Creates the response for the node that has forwarded the request: the session is not on
     /// this node. It has the current epoch of the session, if there is one.
     pub(crate) fn misdirected(epoch: Option<Epoch>) -> Self {
-        let epoch = epoch.map(|epoch| (OWNER_EPOCH, HeaderValue::from(epoch.get())));
         Self {
             status: StatusCode::MISDIRECTED_REQUEST,
-            headers: epoch.into_iter().collect(),
+            owner_epoch: epoch,
             ..Self::no_content()
         }
     }
@@ -267,7 +253,7 @@ impl Reply {
     }
 
     /// Appends what a call of another node returns: its JSON, and the length of that in four bytes.
-    /// It comes last, because the records before it are sent while they are still being written.
+    /// The records before it reach the client without being parsed.
     pub(crate) fn with_return_value(mut self, value: &impl Serialize) -> Result<Self, Problem> {
         let mut json = serde_json::to_vec(value)
             .map_err(|error| Problem::internal(format!("cannot encode a response: {error}")))?;
@@ -370,60 +356,38 @@ impl Reply {
         }
     }
 
-    /// Puts the parts that were written early, but were not sent yet, back in front of the body.
-    pub(crate) fn prepend_unsent(mut self, chunks: &mut Receiver<Bytes>) -> Self {
-        let mut body = Body::default();
-        while let Ok(chunk) = chunks.try_recv() {
-            body.push(chunk);
+    /// Returns the head of the response for the node that has made the call.
+    pub(crate) fn peer_head(&self, served_in: Duration) -> ResponseHead {
+        if self.status == StatusCode::MISDIRECTED_REQUEST {
+            return ResponseHead::Misdirected(self.owner_epoch);
         }
-        body.keep_last(mem::take(&mut self.streamed_bytes));
-        body.append(self.body);
-        Self { body, ..self }
-    }
-
-    /// Returns the last part of a response whose first parts were already sent; `None` if it cannot
-    /// be sent any more.
-    pub(crate) fn into_last_chunk(
-        self,
-        pending_acks: &PendingAcks,
-        response_id: Uuid,
-    ) -> Option<LastChunk> {
-        let may_send = self.may_send();
-        let ack = self.ack.filter(|_| may_send)?;
-        pending_acks.insert(response_id, Box::new(|| ack.ack()));
-        let on_taken: Box<dyn FnOnce()> = Box::new(pending_acks.taken_callback(response_id));
-        Some(LastChunk {
-            streamed_bytes: self.streamed_bytes,
-            body: TrackedBody::new(self.body, PEER_CHUNK_BYTES, None, on_taken),
+        let header = |wanted: HeaderName| {
+            let (_, value) = self.headers.iter().find(|(name, _)| *name == wanted)?;
+            value.to_str().ok().map(str::to_owned)
+        };
+        ResponseHead::Served(ServedHead {
+            status: self.status.as_u16(),
+            content_type: header(CONTENT_TYPE),
+            retry_after: header(RETRY_AFTER),
+            code: self.code.map(|code| code.info().code.to_owned()),
+            record_count: self.record_count,
+            served_micros: u64::try_from(served_in.as_micros()).unwrap_or(u64::MAX),
         })
     }
 
-    /// Creates the response for the node that forwarded the request. It is not compressed, and has
-    /// an id, with which that node reports whether the client got the response.
-    pub(crate) fn into_peer_response(self, pending_acks: &PendingAcks) -> HttpResponse<BoxBody> {
-        let mut response = HttpResponse::build(self.status);
-        for (name, value) in self.headers {
-            response.append_header((name, value));
-        }
-        if let Some(code) = self.code {
-            response.insert_header((ERROR_CODE, code.info().code));
-        }
-        if let Some(records) = self.record_count {
-            response.insert_header((RECORD_COUNT, records));
-        }
-        match self.ack {
-            Some(ack @ (ReplyAck::Local(_) | ReplyAck::Custom(_))) => {
-                let response_id = unique_id();
-                pending_acks.insert(response_id, Box::new(|| ack.ack()));
-                response.insert_header((RESPONSE_ID, response_id.to_string()));
-                response.body(TrackedBody::new(
-                    self.body,
-                    PEER_CHUNK_BYTES,
-                    None,
-                    pending_acks.taken_callback(response_id),
-                ))
-            }
-            Some(ReplyAck::NoAck(_)) | None => response.body(self.body.into_bytes()),
+    pub(crate) fn take_body(&mut self) -> Vec<Bytes> {
+        mem::take(&mut self.body).into_parts()
+    }
+
+    /// Returns whether a session or a queue waits for the delivery of the response.
+    pub(crate) fn needs_ack(&self) -> bool {
+        matches!(self.ack, Some(ReplyAck::Local(_) | ReplyAck::Custom(_)))
+    }
+
+    /// Records that the client's connection has taken the whole response.
+    pub(crate) fn ack(self) {
+        if let Some(ack) = self.ack {
+            ack.ack();
         }
     }
 
@@ -469,12 +433,7 @@ impl Reply {
         match self.ack {
             Some(ack) => {
                 let on_delivered = move || ack.ack();
-                response.body(TrackedBody::new(
-                    self.body,
-                    CLIENT_CHUNK_BYTES,
-                    sending,
-                    on_delivered,
-                ))
+                response.body(TrackedBody::new(self.body, sending, on_delivered))
             }
             None => response.body(self.body.into_bytes()),
         }

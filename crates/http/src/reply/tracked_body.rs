@@ -15,9 +15,6 @@ use crate::peer::Body;
 /// The limit on how many bytes are passed to a client's connection at once. Each chunk needs a
 /// system call.
 pub const CLIENT_CHUNK_BYTES: usize = 256 * 1024;
-/// The limit on how many bytes are passed to the connection of another node at once. That node is
-/// near, and reports the delivery itself. Larger parts cost less.
-pub(crate) const PEER_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Lets the runtime ask the kernel about its connections. The client may have closed its connection
 /// without being noticed: just when the records came, or while this process was suspended.
@@ -47,11 +44,9 @@ pub struct TrackedBody<F> {
     /// `None` after the call.
     on_delivered: Option<F>,
     remaining: Body,
-    chunk_bytes: usize,
     /// The chunk that is being sent. Actix copies a large chunk into its own buffer if nothing else
     /// refers to it, and the connection would keep that buffer after the response.
     current_chunk: Bytes,
-    /// `None` for another node, which reports the delivery itself.
     sending: Option<SendState>,
     /// Whether all chunks have been returned. Actix checks the connection before it polls again.
     is_confirming_end: bool,
@@ -61,18 +56,12 @@ pub struct TrackedBody<F> {
 impl<F> Unpin for TrackedBody<F> {}
 
 impl<F: FnOnce() + 'static> TrackedBody<F> {
-    /// Creates a body that is passed on in chunks of `chunk_bytes`. `on_delivered` is called when
+    /// Creates a body that is passed on in chunks. `on_delivered` is called when
     /// the connection has taken all of it. With `sending`, the kernel must have taken it too.
-    pub fn new(
-        body: Body,
-        chunk_bytes: usize,
-        sending: Option<SendState>,
-        on_delivered: F,
-    ) -> Self {
+    pub fn new(body: Body, sending: Option<SendState>, on_delivered: F) -> Self {
         Self {
             on_delivered: Some(on_delivered),
             remaining: body,
-            chunk_bytes,
             current_chunk: Bytes::new(),
             sending,
             is_confirming_end: false,
@@ -92,7 +81,7 @@ impl<F: FnOnce() + 'static> MessageBody for TrackedBody<F> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Infallible>>> {
         let this = self.get_mut();
-        let Some(chunk) = this.remaining.take_chunk(this.chunk_bytes) else {
+        let Some(chunk) = this.remaining.take_chunk(CLIENT_CHUNK_BYTES) else {
             if !mem::replace(&mut this.is_confirming_end, true) {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -139,7 +128,7 @@ mod tests {
         let probe = DeliveryProbe(Rc::clone(&outcome));
         let body = Body::from(Bytes::from(vec![b'x'; length]));
         (
-            TrackedBody::new(body, CHUNK, None, move || probe.0.set(1)),
+            TrackedBody::new(body, None, move || probe.0.set(1)),
             outcome,
         )
     }

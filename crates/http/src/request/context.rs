@@ -3,20 +3,18 @@
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::{HttpMessage, Request};
 use actix_web::dev::Payload;
 use actix_web::http::Method;
-use actix_web::http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
-use sluice_actors::BodyChunks;
 use sluice_cluster::operations::{Call, CallError, RequestTimes, TimeLimit};
 use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
@@ -28,12 +26,15 @@ use tracing::Span;
 use crate::api_definition::Dialect;
 use crate::api_types::parse_path_topic;
 use crate::error::{Code, Problem, invalid_field};
-use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
+use crate::input::body::{
+    check_content_type, parse_json_body, read_body_reserving, read_call_body,
+};
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, NoFields, json};
-use crate::peer::{CLIENT_ADDRESS, ENTRY_DECISION, MAX_RESPONSE_BYTES, json_header};
+use crate::peer::heads::{CallHead, RequestParts};
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;
+use crate::request::source::{RequestSource, UnreadBody};
 use crate::request::times::{
     TIMEOUT_HEADER, limit_after_parsing, requested_time, times_before_parsing,
 };
@@ -52,9 +53,6 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// waits.
 const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 
-/// The least time that another node has for sending a body.
-const FORWARDED_BODY_TIME: Duration = Duration::from_secs(5);
-
 /// The input, the time limits and the routing state of one request.
 pub struct RequestContext {
     state: Arc<AppState>,
@@ -62,21 +60,17 @@ pub struct RequestContext {
     pub(crate) dialect: &'static Dialect,
     /// The port on which the request arrived, by default the one for clients.
     pub(crate) port: PortKind,
-    http: Request,
-    /// The path without percent-encoding, if it has any.
-    decoded_path: Option<String>,
+    source: RequestSource,
     pub(crate) request_id: HeaderValue,
     times: RequestTimes,
     routed: RoutedRequest,
-    /// The channel for the first parts of the response while the rest is still being written.
-    pub(crate) response_chunks: Option<BodyChunks>,
     pub(crate) details: RequestDetails,
     /// The body, which is needed if the request is forwarded, and its memory.
     body: Option<(Bytes, BodyReservation)>,
     /// The session, if its id is not in the path.
     consumer_id: Option<ConsumerId>,
     /// See [`decide_at_entry`](Self::decide_at_entry).
-    entry_decision: Option<HeaderValue>,
+    entry_decision: Option<Value>,
     /// Whether the request has a place on its port, or the limit that leaves none.
     pub(crate) place: Result<(), Limit>,
     is_acknowledgement: bool,
@@ -95,17 +89,46 @@ impl RequestContext {
         routed: RoutedRequest,
     ) -> Self {
         let times = times_before_parsing(received_at, http.headers());
+        let source = RequestSource::Client { http, decoded_path };
+        Self::with_source(state, route, source, request_id, times, routed)
+    }
+
+    /// Creates the context of a call from another node.
+    pub(crate) fn of_call(
+        state: Arc<AppState>,
+        route: &'static Route,
+        head: CallHead,
+        request: sluice_transport::Request,
+        caller: Caller,
+    ) -> Self {
+        let times = head.times(request.received_at);
+        let request_id = head.request_id.as_deref().and_then(|id| id.parse().ok());
+        let request_id = request_id.unwrap_or(HeaderValue::from_static("unknown"));
+        let source = RequestSource::Peer {
+            head: Box::new(head),
+            body: Some(request.body),
+        };
+        let routed = RoutedRequest::from_other_node(caller);
+        Self::with_source(state, route, source, request_id, times, routed)
+    }
+
+    fn with_source(
+        state: Arc<AppState>,
+        route: &'static Route,
+        source: RequestSource,
+        request_id: HeaderValue,
+        times: RequestTimes,
+        routed: RoutedRequest,
+    ) -> Self {
         Self {
             state,
             route,
             dialect: &Dialect::SLUICE,
             port: PortKind::Client,
-            decoded_path,
-            http,
+            source,
             request_id,
             times,
             routed,
-            response_chunks: None,
             details: RequestDetails::default(),
             body: None,
             consumer_id: None,
@@ -131,15 +154,13 @@ impl RequestContext {
 
     /// Returns the caller and the time limits of the request, for a typed call.
     pub fn call(&self) -> Call<'_> {
-        let traceparent = self.http.headers().get(TRACEPARENT);
         Call {
             routed: self.routed.clone(),
             times: self.times,
             request_id: self.request_id.to_str().ok(),
-            traceparent: traceparent.and_then(|it| it.to_str().ok()),
+            traceparent: self.source.traceparent(),
             client_address: self.client_address(),
             max_response_bytes: self.max_response_bytes(),
-            response_chunks: self.response_chunks.clone(),
         }
     }
 
@@ -160,7 +181,7 @@ impl RequestContext {
 
     /// Sets the time limits of the request, which its input determines.
     pub(crate) fn set_time_limit(&mut self, limit: TimeLimit) {
-        limit_after_parsing(&mut self.times, limit, self.http.headers());
+        limit_after_parsing(&mut self.times, limit, self.source.headers());
     }
 
     /// Lets a poll wait longer by the time that its session has needed to join the group.
@@ -254,11 +275,10 @@ impl RequestContext {
         &mut self,
         decide: impl FnOnce(&Self) -> T,
     ) -> T {
-        let sent = self.http.headers().get(ENTRY_DECISION);
-        let sent = sent.filter(|_| self.routed.is_forwarded());
-        let sent = sent.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
+        let parts = self.source.forwarded_parts();
+        let sent = parts.and_then(|parts| T::deserialize(parts.decision.as_ref()?).ok());
         let decision = sent.unwrap_or_else(|| decide(self));
-        self.entry_decision = json_header(&decision);
+        self.entry_decision = serde_json::to_value(&decision).ok();
         decision
     }
 
@@ -267,8 +287,8 @@ impl RequestContext {
     pub fn client_base_url(&self) -> String {
         let proxies = &self.state.recorder.trusted_proxies;
         proxies.base_url(
-            self.http.peer_addr(),
-            self.http.headers(),
+            self.source.connected_address(),
+            self.source.headers(),
             self.state.config.tls.client.is_some(),
         )
     }
@@ -289,31 +309,24 @@ impl RequestContext {
 
     /// Returns a parameter of the request's path; empty if there is none with this name.
     pub fn path_param(&self, name: &str) -> &str {
-        let path = self.decoded_path.as_deref();
-        let path = path.unwrap_or_else(|| self.http.path());
-        parameter(self.route.path, path, name).unwrap_or_default()
+        parameter(self.route.path, self.source.path(), name).unwrap_or_default()
     }
 
     /// Returns the most bytes of records in the response. The node that has forwarded the request
     /// sets this limit.
     pub fn max_response_bytes(&self) -> NonZeroU64 {
-        self.peer_header(&MAX_RESPONSE_BYTES)
-            .unwrap_or(NonZeroU64::MAX)
-    }
-
-    /// Parses a header that only other nodes may send.
-    fn peer_header<T: FromStr>(&self, name: &HeaderName) -> Option<T> {
-        let headers = Some(self.http.headers()).filter(|_| self.routed.is_forwarded())?;
-        headers.get(name)?.to_str().ok()?.parse().ok()
+        let head = self.source.call_head();
+        let limit = head.and_then(|head| head.max_response_bytes);
+        limit.unwrap_or(NonZeroU64::MAX)
     }
 
     /// Returns the IP address of the client, also if another node has forwarded the request.
     pub fn client_address(&self) -> Option<IpAddr> {
-        if self.routed.is_forwarded() {
-            return self.peer_header(&CLIENT_ADDRESS);
+        if let Some(head) = self.source.call_head() {
+            return head.client_address;
         }
         let proxies = &self.state.recorder.trusted_proxies;
-        let connected = self.http.peer_addr();
+        let connected = self.source.connected_address();
         connected.map(|address| proxies.client_address(address, self.headers()))
     }
 
@@ -325,13 +338,13 @@ impl RequestContext {
     /// Returns the query of the request, and the errors of its headers.
     pub fn query(&self) -> (&str, FieldErrors) {
         let mut errors = FieldErrors::default();
-        if requested_time(self.http.headers()).is_err() {
+        if requested_time(self.source.headers()).is_err() {
             errors.add(
                 TIMEOUT_HEADER,
                 "must be a positive integer, in milliseconds",
             );
         }
-        (self.http.uri().query().unwrap_or_default(), errors)
+        (self.source.query(), errors)
     }
 
     /// Returns an error for each query parameter, for a request that has none. The parser of the
@@ -360,7 +373,7 @@ impl RequestContext {
     /// # Errors
     /// If the body is not JSON, is incomplete, or exceeds a limit.
     pub async fn read_json(&mut self) -> Result<Option<Value>, Problem> {
-        let payload = self.http.take_payload();
+        let payload = self.source.take_body();
         let limit = MAX_CONTROL_BODY_BYTES.min(self.state.config.limits.body_bytes);
         let mut reservation = BodyReservation::default();
         // The entry node has already counted the body of a forwarded request.
@@ -376,7 +389,7 @@ impl RequestContext {
         };
         let body = self.receive_body(payload, limit, reserve).await?;
         reservation.grow_for_tree(memory, principal, self.is_acknowledgement, &body)?;
-        let parsed = parse_json_body(&body, self.http.headers(), self.dialect);
+        let parsed = parse_json_body(&body, self.source.headers(), self.dialect);
         self.body = Some((body, reservation));
         parsed
     }
@@ -393,8 +406,11 @@ impl RequestContext {
     }
 
     /// Reads the arguments of a call from another node.
-    pub(crate) async fn read_arguments<C: DeserializeOwned>(&mut self) -> Result<C, Problem> {
-        let payload = self.http.take_payload();
+    ///
+    /// # Errors
+    /// If they are incomplete, too large, or not of this type.
+    pub async fn read_arguments<C: DeserializeOwned>(&mut self) -> Result<C, Problem> {
+        let payload = self.source.take_body();
         let reading = self.receive_body(payload, MAX_CONTROL_BODY_BYTES, |_| Ok(()));
         serde_json::from_slice(&reading.await?)
             .map_err(|error| Problem::internal(format!("cannot read a call: {error}")))
@@ -407,13 +423,13 @@ impl RequestContext {
     /// # Errors
     /// If the body is not declared as JSON, is incomplete, or exceeds a limit.
     pub async fn read_records(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        if self.http.headers().contains_key(IDEMPOTENCY_KEY) {
+        if self.source.headers().contains_key(IDEMPOTENCY_KEY) {
             let message = "is not supported. For a write that is safe to repeat, send writer and sequence in the body of POST /api/transactions";
             return Err(invalid_field(IDEMPOTENCY_KEY, message));
         }
         let (body, buffered_bytes) = self.read_counted_body(None).await?;
         if !body.is_empty() {
-            check_content_type(self.http.headers(), self.dialect)?;
+            check_content_type(self.source.headers(), self.dialect)?;
         }
         Ok((body, buffered_bytes))
     }
@@ -424,7 +440,7 @@ impl RequestContext {
     /// # Errors
     /// If the body is incomplete, cannot be decompressed, or exceeds a limit.
     pub async fn read_any_body(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        let codec = BodyCodec::of(self.http.headers())?;
+        let codec = BodyCodec::of(self.source.headers())?;
         self.read_counted_body(codec).await
     }
 
@@ -438,7 +454,7 @@ impl RequestContext {
         } else {
             self.state.limits.begin_records(self.routed.caller())?
         };
-        let payload = self.http.take_payload();
+        let payload = self.source.take_body();
         let budget = self.state.guarded.produce_budget();
         let principal = self.routed.caller().sharing_principal();
         let mut buffered_bytes = budget.of(principal).begin();
@@ -485,17 +501,17 @@ impl RequestContext {
     /// part.
     async fn receive_body(
         &self,
-        mut payload: Payload,
+        payload: UnreadBody,
         limit: usize,
         reserve: impl FnMut(usize) -> Result<(), Problem>,
     ) -> Result<Bytes, Problem> {
-        let reading = read_body_reserving(&mut payload, self.http.headers(), limit, reserve);
-        let mut deadline = self.times.client_deadline;
-        if self.routed.is_forwarded() {
-            // A long poll can be older than the default limit, and only its body says so.
-            deadline = deadline.max(Instant::now() + FORWARDED_BODY_TIME);
-        }
-        let body = timeout_at(deadline, reading)
+        let mut payload = match payload {
+            UnreadBody::Client(payload) => payload,
+            // The entry node cancels the call at its deadline.
+            UnreadBody::Peer(body) => return read_call_body(body, limit, reserve).await,
+        };
+        let reading = read_body_reserving(&mut payload, self.headers(), limit, reserve);
+        let body = timeout_at(self.times.client_deadline, reading)
             .await
             .unwrap_or_else(|_| Err(request_timeout()))?;
         self.details
@@ -504,27 +520,24 @@ impl RequestContext {
     }
 
     pub(crate) fn take_payload(&mut self) -> Payload {
-        self.http.take_payload()
+        self.source.take_payload()
     }
 
     /// Lets the next part of a long request have the time of a whole one.
     pub(crate) fn restart_times(&mut self) {
-        self.times = times_before_parsing(Instant::now(), self.http.headers());
+        self.times = times_before_parsing(Instant::now(), self.source.headers());
     }
 
-    /// Returns the headers. If another node has forwarded the request, most are missing.
+    /// Returns the headers. If another node has forwarded the request, there are none.
     pub fn headers(&self) -> &HeaderMap {
-        self.http.headers()
+        self.source.headers()
     }
 
     pub fn method(&self) -> Method {
-        self.http.method().clone()
-    }
-
-    /// Returns the path and the query, as the client has sent them.
-    pub(crate) fn path_and_query(&self) -> &str {
-        let uri = self.http.uri();
-        uri.path_and_query().map_or(uri.path(), |it| it.as_str())
+        match &self.source {
+            RequestSource::Client { http, .. } => http.method().clone(),
+            RequestSource::Peer { .. } => self.route.method.clone(),
+        }
     }
 
     /// Returns the body for the owner of the session.
@@ -533,17 +546,13 @@ impl RequestContext {
         body.map(|(bytes, _)| bytes.clone()).unwrap_or_default()
     }
 
-    /// Returns the headers that the owner of the session gets, besides those of the
-    /// [call](Self::call).
-    pub(crate) fn forwarded_headers(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        if let Some(content_type) = self.http.headers().get(CONTENT_TYPE) {
-            headers.insert(CONTENT_TYPE, content_type.clone());
+    /// Returns what the owner gets besides the [call](Self::call) and the body.
+    pub(crate) fn parts_to_forward(&self) -> RequestParts {
+        RequestParts {
+            path: self.source.path().to_owned(),
+            query: self.source.query().to_owned(),
+            decision: self.entry_decision.clone(),
         }
-        if let Some(decision) = &self.entry_decision {
-            headers.insert(ENTRY_DECISION, decision.clone());
-        }
-        headers
     }
 }
 

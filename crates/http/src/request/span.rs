@@ -1,6 +1,7 @@
 //! Gives each request an id, a span for the log, and a span for the export of traces.
 
 use actix_http::{HttpMessage, Request};
+use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderValue};
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
 use tracing::{Span, field};
@@ -9,9 +10,7 @@ use uuid::Uuid;
 use crate::reply::Reply;
 use crate::request::context::{REQUEST_ID, TRACEPARENT};
 use crate::request::unique_id::unique_id;
-use crate::route::table::PathRoutes;
-use crate::route::{PortKind, RouteAccess};
-use crate::service::RequestSource;
+use crate::route::{Route, RouteAccess};
 use crate::state::AppState;
 
 const MAX_REQUEST_ID_LENGTH: usize = 128;
@@ -30,64 +29,64 @@ pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
     })
 }
 
-/// Creates the span that gives the log lines of a request their fields.
-pub(crate) fn request_span(
-    state: &AppState,
-    http: &Request,
-    template: &str,
-    request_id: &HeaderValue,
-    trace: &TraceSpan,
-) -> Span {
-    let span = tracing::info_span!(
-        "request",
-        request_id = request_id.to_str().unwrap_or_default(),
-        node = state.config.cluster.node_name.as_str(),
-        method = http.method().as_str(),
-        route = template,
-        trace_id = field::Empty,
-        parent_id = field::Empty,
-        consumer_id = field::Empty,
-        group = field::Empty,
-        epoch = field::Empty,
-    );
-    let parent = parent_context(http.headers());
-    if let Some(context) = trace.context().or(parent) {
-        span.record("trace_id", format_args!("{:032x}", context.trace_id));
-    }
-    if let Some(parent) = parent {
-        span.record("parent_id", format_args!("{:016x}", parent.span_id));
-    }
-    span
+/// What identifies a request in logs and traces.
+pub(crate) struct RequestLabels<'a> {
+    pub method: &'a Method,
+    pub path: &'a str,
+    pub request_id: &'a str,
+    pub parent: Option<TraceContext>,
 }
 
-/// Begins the exported span of a request, with the attributes of OpenTelemetry's conventions for
-/// HTTP. Probes, the documentation and the admin port have none.
-pub(crate) fn begin_trace(
-    state: &AppState,
-    http: &Request,
-    path: &PathRoutes,
-    source: RequestSource,
-    request_id: &HeaderValue,
-) -> TraceSpan {
-    let parent = parent_context(http.headers());
-    let is_traced = match source {
-        RequestSource::Clients(port) => port == PortKind::Client,
-        // The entry node has decided.
-        RequestSource::Peers => parent.is_some(),
-    };
-    let route = path.route(http.method());
-    let Some(route) = route.filter(|route| is_traced && route.access != RouteAccess::Public) else {
-        return TraceSpan::default();
-    };
-    let trace = TraceSpan::of_request(format_args!("{} {}", route.method, route.path), parent);
-    if trace.context().is_some() {
-        trace.set_text("http.request.method", http.method());
-        trace.set_text("http.route", route.path);
-        trace.set_text("url.path", format_args!("{:.512}", http.path()));
-        trace.set_text("sluice.node", &state.config.cluster.node_name);
-        trace.set_text("sluice.request_id", request_id.to_str().unwrap_or_default());
+impl<'a> RequestLabels<'a> {
+    pub(crate) fn of(http: &'a Request, request_id: &'a HeaderValue) -> Self {
+        Self {
+            method: http.method(),
+            path: http.path(),
+            request_id: request_id.to_str().unwrap_or_default(),
+            parent: parent_context(http.headers()),
+        }
     }
-    trace
+
+    /// Creates the span that gives the log lines of a request their fields.
+    pub(crate) fn log_span(&self, state: &AppState, template: &str, trace: &TraceSpan) -> Span {
+        let span = tracing::info_span!(
+            "request",
+            request_id = self.request_id,
+            node = state.config.cluster.node_name.as_str(),
+            method = self.method.as_str(),
+            route = template,
+            trace_id = field::Empty,
+            parent_id = field::Empty,
+            consumer_id = field::Empty,
+            group = field::Empty,
+            epoch = field::Empty,
+        );
+        if let Some(context) = trace.context().or(self.parent) {
+            span.record("trace_id", format_args!("{:032x}", context.trace_id));
+        }
+        if let Some(parent) = self.parent {
+            span.record("parent_id", format_args!("{:016x}", parent.span_id));
+        }
+        span
+    }
+
+    /// Begins the exported span of a request, with the attributes of OpenTelemetry's conventions for
+    /// HTTP. Public routes, such as the probes, have none.
+    pub(crate) fn begin_trace(&self, state: &AppState, route: &Route) -> TraceSpan {
+        if route.access == RouteAccess::Public {
+            return TraceSpan::default();
+        }
+        let name = format_args!("{} {}", route.method, route.path);
+        let trace = TraceSpan::of_request(name, self.parent);
+        if trace.context().is_some() {
+            trace.set_text("http.request.method", self.method);
+            trace.set_text("http.route", route.path);
+            trace.set_text("url.path", format_args!("{:.512}", self.path));
+            trace.set_text("sluice.node", &state.config.cluster.node_name);
+            trace.set_text("sluice.request_id", self.request_id);
+        }
+        trace
+    }
 }
 
 /// Adds the outcome of a request to its exported span.

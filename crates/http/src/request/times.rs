@@ -9,8 +9,6 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use sluice_cluster::operations::{RequestTimes, TimeLimit};
 use tokio::time::Instant;
 
-use crate::peer::ELAPSED_MS;
-
 /// The header that lowers the time for a request, in milliseconds.
 pub(crate) const TIMEOUT_HEADER: &str = "x-request-timeout-ms";
 /// [`TIMEOUT_HEADER`] as a parsed header name.
@@ -58,16 +56,6 @@ fn parse_millis(value: Option<&HeaderValue>) -> Result<Option<Duration>, ()> {
         // A day, which is longer than any request. Adding it to a time cannot overflow.
         Some(millis) => Ok(Some(Duration::from_millis(millis.min(86_400_000)))),
     }
-}
-
-/// Returns when a forwarded request arrived at its entry node.
-pub(crate) fn received_at_entry(headers: &HeaderMap) -> Instant {
-    let elapsed = headers.get(ELAPSED_MS);
-    let elapsed = elapsed.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    // No request has more time than ten minutes.
-    let elapsed = Duration::from_millis(elapsed.unwrap_or(0).min(600_000));
-    let now = Instant::now();
-    now.checked_sub(elapsed).unwrap_or(now)
 }
 
 #[cfg(test)]

@@ -35,15 +35,12 @@ pub(crate) struct PathRoutes {
 }
 
 impl RouteTable {
-    pub(crate) fn new(
-        apis: impl Iterator<Item = &'static ApiDefinition>,
-        is_served: impl Fn(&Route) -> bool,
-    ) -> Self {
+    pub(crate) fn new(apis: impl Iterator<Item = &'static ApiDefinition>) -> Self {
         let mut paths: Vec<PathRoutes> = Vec::new();
         let mut dialects = Vec::new();
         for api in apis {
             dialects.push(api.dialect);
-            for &route in api.routes.iter().filter(|route| is_served(route)) {
+            for &route in api.routes {
                 match paths.iter_mut().find(|known| known.template == route.path) {
                     Some(known) if known.dialect.error_type == api.dialect.error_type => {
                         known.routes.push(route)
@@ -179,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_path_has_the_routes_of_the_template_that_fits_it_best() {
-        let table = RouteTable::new([&API].into_iter(), |_| true);
+        let table = RouteTable::new([&API].into_iter());
         for (path, template, methods) in [
             ("/", "/", 1),
             ("/things/new", "/things/new", 1),

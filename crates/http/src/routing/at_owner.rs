@@ -1,12 +1,12 @@
-//! Serves a request that only one node can serve. If that is another node, it gets the request
-//! unchanged.
+//! Serves a request that only one node can serve. If that is another node, the same handler
+//! serves it there.
 //!
 //! Routing a subscribe or a `POST /consume` creates the session if it does not exist, because the
 //! owner is known only when the registry has accepted the session.
 
 use std::sync::Arc;
 
-use actix_web::http::Method;
+use serde::Serialize;
 use sluice_actors::SessionError;
 use sluice_cluster::operations::{
     Attempt, CallError, Effect, PeerError, PeerResponse, RoutedOperation, route,
@@ -16,7 +16,7 @@ use sluice_types::ConsumerId;
 
 use super::{Input, parse};
 use crate::error::{Code, Problem};
-use crate::peer::ForwardedRequest;
+use crate::peer::OutgoingCall;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
 
@@ -29,6 +29,12 @@ pub trait RoutedInput: Input {
     /// Whether the target's node is only preferred, so that the request does not wait for one that
     /// is alive but cannot be reached from here.
     const ANY_NODE_CAN_SERVE: bool = false;
+
+    /// Returns the parsed body, which the owner gets from [`RequestContext::read_arguments`]. With
+    /// `None`, the owner gets the client's body, and parses it again.
+    fn arguments(&self) -> Option<&impl Serialize> {
+        None::<&()>
+    }
 
     /// Finds the target, or returns the error [`OnOtherNode`](ownership::Error::OnOtherNode).
     async fn find_target(
@@ -153,18 +159,17 @@ where
     ) -> Result<PeerResponse<Self::Output>, PeerError> {
         let request = &*self.request;
         let call = self.request.call();
-        let forwarded = ForwardedRequest {
-            // A HEAD response has the length of the body, so the owner must produce the body.
-            method: match request.method() {
-                Method::HEAD => Method::GET,
-                method => method,
+        let outgoing = OutgoingCall {
+            method: request.route.method.as_str(),
+            route: request.route.path,
+            request: Some(request.parts_to_forward()),
+            body: match self.input.arguments() {
+                Some(arguments) => OutgoingCall::encode_arguments(arguments)?,
+                None => request.buffered_body(),
             },
-            path: request.path_and_query(),
-            headers: request.forwarded_headers(),
-            body: request.buffered_body(),
-            probes_node: I::ANY_NODE_CAN_SERVE,
+            avoids_silent_node: I::ANY_NODE_CAN_SERVE,
         };
-        let sending = request.state().peers.send(&call, forwarded, attempt);
+        let sending = request.state().peers.send(&call, outgoing, attempt);
         Ok(sending.await?.map(Ok))
     }
 }
@@ -236,9 +241,9 @@ mod tests {
     use std::net::TcpListener;
     use std::time::Duration;
 
+    use actix_web::http::Method;
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
-    use actix_web::{App, HttpServer, web};
     use sluice_access_rules::{Caller, RequiredRights};
     use sluice_cluster::operations::TimeLimit;
     use sluice_cluster::ownership::Owner;
@@ -247,7 +252,7 @@ mod tests {
 
     use super::*;
     use crate::api_definition::Dialect;
-    use crate::peer::PendingAcks;
+    use crate::peer::heads::ResponseHead;
     use crate::route::Route;
     use crate::state::AppState;
 
@@ -354,17 +359,39 @@ mod tests {
         assert_eq!(result.unwrap_err().code, Code::OutcomeUnknown);
     }
 
+    /// Starts a node that passes the calls of one connection to `on_call`. Returns its port.
+    async fn start_owner(on_call: fn(sluice_transport::Responder)) -> u16 {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let cluster = sluice_config::Config::for_tests().cluster;
+        let server = sluice_transport::Server::new(crate::peer::credentials(&cluster), 1);
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let accepted = server.accept(Box::new(stream)).await.unwrap();
+            accepted
+                .serve(|_, responder| on_call(responder), std::future::pending())
+                .await;
+        });
+        port
+    }
+
+    #[actix_web::test]
+    async fn a_call_without_a_response_is_repeated_only_if_its_effect_allows_it() {
+        for (route, expected) in [(&POLL, None), (&WRITE_ONCE, Some(Code::OutcomeUnknown))] {
+            let owner = (start_owner(drop).await, "alive");
+            let result = serve(route, owner, Duration::ZERO, Ok(Reply::no_content())).await;
+            assert_eq!(result.err().map(|problem| problem.code), expected);
+        }
+    }
+
     #[actix_web::test]
     async fn a_poll_whose_session_moves_after_a_long_wait_is_routed_again() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let misdirected = || async {
-            let epoch = Epoch::FIRST.next();
-            Reply::misdirected(Some(epoch)).into_peer_response(&PendingAcks::new())
-        };
-        let app = move || App::new().default_service(web::to(misdirected));
-        let server = HttpServer::new(app).workers(1).listen(listener);
-        tokio::spawn(server.unwrap().run());
+        let port = start_owner(|responder| {
+            let head = ResponseHead::Misdirected(Some(Epoch::FIRST.next()));
+            let head = serde_json::to_vec(&head).unwrap();
+            tokio::spawn(async move { responder.respond(&head, Vec::new()).await });
+        })
+        .await;
         // This is longer than the time for other requests.
         let age = Duration::from_secs(40);
         let result = serve(&POLL, (port, "alive"), age, Ok(Reply::no_content())).await;

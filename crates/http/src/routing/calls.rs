@@ -1,7 +1,7 @@
 //! Connects requests with the typed calls of [`sluice_cluster::operations`].
 //!
-//! A call of another node is `POST` to the [path](PeerCall::PATH) of its type, with its arguments
-//! as JSON. It is served like a forwarded request, with the same limits, logs and traces.
+//! A call of another node names the route with the [path](PeerCall::PATH) of its type, and has its
+//! arguments as JSON. It has the same limits, logs and traces as a client's request.
 
 use actix_web::http::Method;
 use sluice_admission::NotIdentified;

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! dispatch.rs    parses a request and checks its rights; serves one that every node can serve
-//! at_owner.rs    serves one that only one node can serve, and forwards it unchanged
+//! at_owner.rs    serves one that only one node can serve, with the same handler on that node
 //! calls.rs       gives handlers the typed calls of `sluice-cluster`, and serves those of other nodes
 //! ```
 //! Both kinds of forwarding use [`route`](sluice_cluster::operations::route), which decides about
-//! further attempts, and `peer/`, which has the connections.
+//! further attempts, and `peer/`, which makes the calls.
 
 #![allow(
     async_fn_in_trait,

@@ -13,7 +13,7 @@ use super::watch::CurrentCredentials;
 use crate::connection::Connection;
 
 /// A TLS connection begins with a record of this type (RFC 8446, section 5.1). A plain request
-/// begins with a letter.
+/// begins with a letter, and the hello of a node with 0.
 const HANDSHAKE_RECORD: u8 = 22;
 
 /// The acceptor of the connections of a port.
@@ -41,6 +41,10 @@ impl Acceptor {
             handshake_timeout,
             metrics,
         }
+    }
+
+    pub fn uses_tls(&self) -> bool {
+        self.credentials.is_some()
     }
 
     /// Returns the scheme of this port's URLs.

@@ -1,10 +1,9 @@
 //! Connects to other nodes, with or without TLS.
 
-use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use reqwest::ClientBuilder;
+use async_trait::async_trait;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -14,13 +13,12 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use sluice_raft::NodeAddress;
 use sluice_runtime::crypto_provider;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use sluice_transport::{Connector, Stream};
 use tokio_rustls::TlsConnector;
 
-use super::credentials::{HTTP_1_1, TlsError};
+use super::credentials::TlsError;
 use super::watch::CurrentCredentials;
-use crate::peer::PeerResolver;
+use crate::peer::{PeerResolver, socket};
 
 /// The connector to other nodes, with or without TLS. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -29,11 +27,6 @@ pub struct PeerConnector {
     config: Option<Arc<ClientConfig>>,
     pub(crate) resolver: PeerResolver,
 }
-
-/// A connection to another node, with or without TLS.
-pub(crate) trait PeerStream: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> PeerStream for T {}
 
 impl PeerConnector {
     /// Creates a connector that reaches other nodes without TLS.
@@ -59,7 +52,6 @@ impl PeerConnector {
             .dangerous()
             .with_custom_certificate_verifier(node.clone())
             .with_client_cert_resolver(node);
-        config.alpn_protocols = vec![HTTP_1_1.to_vec()];
         // A resumed connection would not check the certificates again.
         config.resumption = Resumption::disabled();
         Ok(Self {
@@ -67,41 +59,19 @@ impl PeerConnector {
             resolver: PeerResolver::default(),
         })
     }
+}
 
-    pub fn uses_tls(&self) -> bool {
-        self.config.is_some()
-    }
-
-    pub fn url(&self, address: impl Display, path: &str) -> String {
-        let scheme = if self.uses_tls() { "https" } else { "http" };
-        format!("{scheme}://{address}{path}")
-    }
-
-    /// Establishes TLS on a new connection to the node at `address`, if connections use TLS.
-    ///
-    /// # Errors
-    /// If the connection breaks, or one of the nodes refuses the certificate of the other.
-    pub(crate) async fn secure(
-        &self,
-        stream: TcpStream,
-        address: &NodeAddress,
-    ) -> io::Result<Box<dyn PeerStream>> {
+#[async_trait]
+impl Connector for PeerConnector {
+    async fn connect(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        let address: NodeAddress = address.parse().map_err(io::Error::other)?;
+        let stream = socket::connect(&address, &self.resolver).await?;
         let Some(config) = &self.config else {
             return Ok(Box::new(stream));
         };
         let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::clone(config));
         Ok(Box::new(connector.connect(name, stream).await?))
-    }
-
-    /// Configures an HTTP client for requests to other nodes.
-    pub fn configure(&self, client: ClientBuilder) -> ClientBuilder {
-        let client = client.dns_resolver(self.resolver.clone());
-        match &self.config {
-            Some(config) => client.tls_backend_preconfigured(ClientConfig::clone(config)),
-            // No CA certificates are needed. Some systems have none.
-            None => client.tls_certs_only([]),
-        }
     }
 }
 

@@ -18,7 +18,7 @@ use super::expiry::expiry;
 
 /// HTTP/1.1, the only protocol that the ports offer. Responses count as delivered by a rule that
 /// holds only for HTTP/1.1.
-pub(super) const HTTP_1_1: &[u8] = b"http/1.1";
+const HTTP_1_1: &[u8] = b"http/1.1";
 
 /// The reason why TLS certificates cannot be used.
 #[derive(Debug, thiserror::Error)]

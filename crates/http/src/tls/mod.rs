@@ -29,7 +29,6 @@ use sluice_types::Clock;
 pub use acceptor::Acceptor;
 pub use client_certificate::ClientCertificate;
 pub use connector::PeerConnector;
-pub(crate) use connector::PeerStream;
 pub use credentials::TlsError;
 pub use metrics::TlsMetrics;
 

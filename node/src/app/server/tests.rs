@@ -10,10 +10,11 @@ use actix_web::HttpResponse;
 use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::Mutex;
-use sluice_api::{peer_handler, port_handler};
+use serde_json::json;
+use sluice_api::{peer_service, port_handler};
 use sluice_config::{Config, Env, Flags, TlsSettings};
 use sluice_http::connection::SendState;
-use sluice_http::peer::{Body, RAFT_PATH};
+use sluice_http::peer::Body;
 use sluice_http::reply::tracked_body::{CLIENT_CHUNK_BYTES, TrackedBody};
 use sluice_http::route::PortKind;
 use sluice_http::state::AppState;
@@ -21,6 +22,7 @@ use sluice_http::tls::test_certificates::{
     CertificateIssuer, TestFiles, connect_with_small_buffer,
 };
 use sluice_http::tls::{ClientCertificate, PortSecurity, TlsMetrics};
+use sluice_transport::{CallError, Client, Credentials, Lane};
 use sluice_types::{Clock, SystemClock, Timestamp};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
@@ -61,6 +63,15 @@ fn start_server_with(
     tls: Option<&TestFiles>,
     new_handler: impl Fn() -> PortHandler + Clone + Send + 'static,
 ) -> SocketAddr {
+    start_port(tls, |listener, http, connections, acceptor| {
+        serve(vec![listener], http, 1, connections, acceptor, new_handler)
+    })
+}
+
+fn start_port(
+    tls: Option<&TestFiles>,
+    serve: impl FnOnce(TcpListener, &HttpSettings, PortConnections, &Acceptor) -> io::Result<Server>,
+) -> SocketAddr {
     let variables = [
         ("KAFKA_BOOTSTRAP_SERVERS", "127.0.0.1:1"),
         // This also limits a TLS handshake, so it must be longer than the delays of a busy machine.
@@ -86,14 +97,8 @@ fn start_server_with(
     let listener = listen("127.0.0.1:0".parse().unwrap(), HTTP_BIND, false).unwrap();
     let address = listener.local_addr().unwrap();
     let connections = ConnectionMetrics::register(&registry).unwrap();
-    let server = serve(
-        vec![listener],
-        &http,
-        1,
-        connections.port("client", 1, 0, 0, u64::MAX),
-        &security.client,
-        new_handler,
-    );
+    let connections = connections.port("client", 1, 0, 0, u64::MAX);
+    let server = serve(listener, &http, connections, &security.client);
     tokio::spawn(server.unwrap());
     address
 }
@@ -238,7 +243,7 @@ fn tracked_response(
         let body = Body::from(Bytes::from(vec![b'x'; bytes]));
         let sending = http.conn_data::<SendState>().cloned();
         assert!(sending.is_some());
-        let body = TrackedBody::new(body, CLIENT_CHUNK_BYTES, sending, on_delivered);
+        let body = TrackedBody::new(body, sending, on_delivered);
         HttpResponse::Ok().body(body)
     }
 }
@@ -398,28 +403,82 @@ impl Clock for FarFuture {
     }
 }
 
+/// Starts the internal port of a node, with TLS, and connects to it as another node.
+async fn connect_as_node(
+    clock: Arc<dyn Clock>,
+) -> (Arc<sluice_transport::Connection>, Arc<AppState>) {
+    let ca = CertificateIssuer::new();
+    let files = TestFiles::write(&ca.issue_until(2040), Some(&ca));
+    let services = sluice_services::Services::for_tests(clock);
+    let tls = TlsSettings {
+        cluster: Some(files.port.clone()),
+        ..TlsSettings::default()
+    };
+    let metrics = TlsMetrics::register(&services.metrics).unwrap();
+    let today: Arc<dyn Clock> = Arc::new(SystemClock);
+    let security = PortSecurity::start(
+        &tls,
+        &services.config.http,
+        &metrics,
+        &today,
+        &services.tasks,
+    );
+    let connector = security.unwrap().peers;
+    let state = Arc::new(AppState::new(services, connector.clone(), 10, false).unwrap());
+    let address = start_port(Some(&files), |listener, _, connections, acceptor| {
+        let state = Arc::clone(&state);
+        serve_peers(listener, 1, connections, acceptor, move || {
+            peer_service(&state)
+        })
+    });
+    let credentials = Credentials::new(
+        state.config.cluster.id.clone(),
+        "other".parse().unwrap(),
+        [],
+    );
+    let client = Client::new(credentials, connector, tokio::runtime::Handle::current());
+    let connection = client.connect(&address.to_string(), Lane::Node).await;
+    (connection.unwrap(), state)
+}
+
 #[actix_web::test]
 async fn another_node_must_connect_again_when_its_certificate_is_outdated() {
-    let ca = CertificateIssuer::new();
-    let own = ca.issue_until(2040);
-    let files = TestFiles::write(&own, Some(&ca));
-    for is_outdated in [false, true] {
-        let services = if is_outdated {
-            sluice_services::Services::for_tests(Arc::new(FarFuture))
-        } else {
-            sluice_services::Services::for_tests(Arc::new(SystemClock))
-        };
-        let connector = sluice_http::tls::PeerConnector::plain();
-        let state = Arc::new(AppState::new(services, connector, 10, false).unwrap());
-        let address = start_server_with(Some(&files), move || peer_handler(&state));
-        let mut node = ca.connect(address, Some(&own)).await;
-        let request = format!("GET {RAFT_PATH} HTTP/1.1\r\nhost: node\r\n\r\n");
-        node.write_all(request.as_bytes()).await.unwrap();
-        let response = read_response(&mut node, 0).await;
-        assert_eq!(
-            response.contains("\r\nconnection: close\r\n"),
-            is_outdated,
-            "{response}"
-        );
+    let (connection, _) = connect_as_node(Arc::new(FarFuture)).await;
+    let refusal = async {
+        loop {
+            match connection.call(b"", Bytes::new()).await {
+                Ok(_) => sleep(Duration::from_millis(100)).await,
+                Err(error) => return error,
+            }
+        }
+    };
+    let error = timeout(DEADLINE, refusal).await.unwrap();
+    assert!(matches!(error, CallError::NotSent(_)), "{error}");
+}
+
+#[actix_web::test]
+async fn a_call_that_a_node_cannot_serve_fails_alone() {
+    let (connection, state) = connect_as_node(Arc::new(SystemClock)).await;
+    let own = state.identity.node().incarnation.get();
+    for (field, value, expected) in [
+        ("elapsed_ms", json!("soon"), r#""code":"internal""#),
+        (
+            "route",
+            json!("/calls/later"),
+            r#""code":"route_not_found""#,
+        ),
+        ("route", json!("/produce"), r#""code":"route_not_found""#),
+        ("receiver", json!(own.wrapping_add(1)), "misdirected"),
+        ("added_later", json!(true), r#""status":200"#),
+    ] {
+        let mut head =
+            json!({"method": "POST", "route": "/calls/clock", "receiver": own, "elapsed_ms": 0});
+        head[field] = value;
+        let response = connection
+            .call(head.to_string().as_bytes(), "null".into())
+            .await
+            .unwrap();
+        let response = String::from_utf8_lossy(response.head());
+        assert!(response.contains(expected), "{head}: {response}");
     }
 }

@@ -26,20 +26,3 @@ async fn a_path_with_encoded_letters_needs_the_same_rights() {
     let hidden = get(&twin, &position).await;
     hidden.expect_problem(404, "consumer_not_found");
 }
-
-#[tokio::test]
-async fn a_client_cannot_name_its_principal_as_nodes_do() {
-    let node = NodeWithRules::shared().await;
-    let operator = json!({"name": "operator", "roles": [], "credential": "api_key"}).to_string();
-    let get = async |client: &ApiClient, path: &str| {
-        let request = client.request(Method::GET, path);
-        let request = request.header("sluice-principal", operator.as_str());
-        client.send(request).await
-    };
-    let nobody = get(&node.node.client(), "/api/whoami").await;
-    nobody.expect_problem(401, "unauthorized");
-    let nobody = get(&node.node.admin(), "/api/cluster").await;
-    nobody.expect_problem(401, "unauthorized");
-    let billing = get(&node.client("billing"), "/api/whoami").await;
-    assert_eq!(billing.expect(200)["principal"], "billing");
-}

@@ -6,7 +6,7 @@ use sluice_tests::{ApiResult, TestCluster, TestKafka, eventually, partition_offs
 use crate::cluster::routing::forwarding::create_session_with_entry;
 use crate::cluster::routing::{DEADLINE, forwarded_requests, start_three};
 
-/// How many responses break off in a test. The owner notices each loss only after some seconds.
+/// How many responses break off in a test.
 const BROKEN_RESPONSES: usize = 3;
 
 #[tokio::test]
@@ -20,8 +20,6 @@ async fn a_large_response_to_a_poll_with_a_cursor_comes_whole_too() {
     read_with_broken_responses(true).await;
 }
 
-/// The entry node already has parts of each response, because the owner sends it while it is
-/// created.
 async fn read_with_broken_responses(with_cursor: bool) {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::raw_http::RawConnection;
@@ -247,6 +246,29 @@ async fn the_owner_counts_the_time_that_a_request_has_had() {
     cluster.client(entry).delete(&id).await.expect(204);
 }
 
+/// Only the link between two nodes fails, so the registry shows nothing.
+#[tokio::test]
+async fn a_poll_whose_connection_to_the_owner_goes_silent_is_sent_again() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let topic = create_topic(kafka, 0).await;
+    let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
+    let client = cluster.client(entry);
+    wait_until_idle(&cluster.client(owner), &id).await;
+    let losing_response = async {
+        wait_until_polling(&cluster.client(owner), &id).await;
+        cluster.network().drop_traffic(entry, owner);
+        kafka.fill(&topic, 1, 0).await.unwrap();
+        eventually(DEADLINE, "the silence is noticed", async || {
+            forwarded_requests(cluster.node(entry), "lost").await > 0.0
+        })
+        .await;
+        cluster.network().heal();
+    };
+    let (polled, ()) = tokio::join!(client.consume(&id, poll_body(60_000)), losing_response);
+    assert_eq!(partition_offsets(polled.expect(200).records()), [(0, 0)]);
+}
+
 /// A client disconnects while its poll waits at the owner, through another node.
 #[tokio::test]
 async fn a_poll_whose_client_leaves_the_entry_node_ends_at_the_owner() {
@@ -326,33 +348,4 @@ async fn wait_until_idle(owner: &ApiClient, id: &str) {
         described["idle_ms"].as_i64().is_some_and(|idle| idle > 0)
     })
     .await;
-}
-
-/// In this case the owner has done nothing. Its response has no problem document, so it must not
-/// reach the client.
-#[tokio::test]
-#[ignore = "waits for long timeouts: make soak"]
-async fn an_http_timeout_at_the_owner_is_not_passed_on_to_the_client() {
-    let kafka = TestKafka::shared().await;
-    let cluster = TestCluster::builder(kafka.bootstrap());
-    let cluster = cluster
-        .env("SLUICE_HTTP__HEADER_TIMEOUT", "1s")
-        .start()
-        .await;
-    let topic = create_topic(kafka, 0).await;
-    let new = || spec(&topic, &json!({}));
-    let (id, owner) = create_session_at(&cluster, 0, new, |_| true).await;
-    let other = (owner + 1) % 3;
-    let entry = cluster.client(other);
-    let slow = Duration::from_millis(1_500);
-    cluster.network().delay(other, owner, slow);
-    // There are more requests than open connections to the owner, so new ones are needed.
-    let asked = (0..16).map(|_| entry.position(&id));
-    for position in join_all(asked).await {
-        let response = position.response();
-        let is_told = response.status == 200 || response["code"].is_string();
-        assert!(is_told, "{} {:?}", response.status, response.headers);
-    }
-    cluster.network().heal();
-    cluster.client(owner).delete(&id).await.expect(204);
 }

@@ -370,7 +370,6 @@ pub(crate) fn poll_request(max: u32, wait: Duration, after: Option<&str>) -> Pol
         writer: Arc::new(TestWriter),
         cursor: after.map(str::to_owned),
         shared: None,
-        body_chunks: None,
         principal: None,
         trace: Default::default(),
     }

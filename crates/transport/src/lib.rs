@@ -1,0 +1,70 @@
+//! Carries calls between nodes, on a few long-lived, multiplexed connections.
+//!
+//! ```text
+//!   client/                                            server.rs
+//!     ├──────────── handshake.rs: version, lane, proof of the secret ───────────▶│ once
+//!     ├──────────── request: a head and a body ─────────────────────────────────▶│
+//!     │◀─────────── response: a head and a body ─────────────────────────────────┤
+//!     ├──────────── report: delivered, or cancelled at any time ────────────────▶│
+//! ```
+//! `frame.rs` has the format. `link.rs` is what both sides share: it writes all waiting frames at
+//! once, interleaves large bodies, and closes a silent connection. Heads and bodies are bytes here;
+//! `sluice-http` gives them their types, and provides sockets and TLS.
+//!
+//! # Guarantees
+//! - A call is served at most once, and never after [`CallError::NotSent`].
+//! - A body above [`MAX_INLINE_BYTES`] stays with its sender until the receiver asks for it, so the
+//!   receiver can reserve memory first. A body that nobody reads delays no other call.
+//! - A response counts as delivered only after [`DeliveryAck::ack`].
+
+#![forbid(unsafe_code)]
+
+mod client;
+mod error;
+mod frame;
+mod handshake;
+mod link;
+mod rejected_peers;
+mod server;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use client::{Client, Connection, Connector, DeliveryAck, Response};
+pub use error::{CallError, Failure};
+pub use frame::{MAX_INLINE_BYTES, Outcome};
+pub use handshake::Credentials;
+pub use link::IncomingBody;
+pub use server::{AcceptedConnection, Request, Responder, Server};
+
+/// The time between two pings of a client.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a connection may be silent before it is closed. A server waits as long for the reports
+/// of a client whose connection has broken.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for opening a connection, including TLS and authentication.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A class of calls with its own connections, so that it shares no buffer with the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Lane {
+    /// Raft messages and heartbeats.
+    Raft,
+    /// Calls that a node makes on its own behalf.
+    Node,
+    /// Calls on behalf of clients. Each thread has its own connections, so a call wakes no other
+    /// thread.
+    Clients,
+}
+
+/// A byte stream between two nodes, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}

@@ -313,7 +313,10 @@ fn a_queue_that_has_read_far_ahead_delivers_at_full_speed_when_neighbours_come()
         for number in 0..4 {
             let world = World::new(
                 &format!("queue-{number}"),
-                spec(QueueOrder::Key),
+                QueueSpec {
+                    tenant_header: None,
+                    ..spec(QueueOrder::Key)
+                },
                 memory.clone(),
             );
             for key in 0..6_000 {

@@ -25,7 +25,7 @@ operation! {
 
 /// A queue, and what is going on in it.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "tenant_header": null, "rate_per_second": null, "max_in_flight": 12, "tenant_rate_per_second": null, "tenant_max_in_flight": null, "limited_by": ["max_in_flight"], "workable": 12, "paused": false, "retrying": 2, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": 5300, "tenants": [], "read_ahead_limited": false, "compacted": 0, "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40, "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}], "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null, "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null}))]
+#[schema(example = json!(example()))]
 pub(super) struct QueueDescription {
     #[schema(value_type = i64, minimum = 1)]
     alert_after_ms: u32,
@@ -132,6 +132,25 @@ pub(super) struct QueueDescription {
     /// How many requests wait for messages.
     #[schema(value_type = i64, minimum = 0)]
     waiting: u64,
+}
+
+/// It has more fields than `json!` can expand.
+fn example() -> Value {
+    let text = r#"{
+        "queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest",
+        "isolation_level": "read_committed", "max_deliveries": 3, "backoff_ms": 1000,
+        "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "tenant_header": null,
+        "rate_per_second": null, "max_in_flight": 12, "tenant_rate_per_second": null,
+        "tenant_max_in_flight": null, "limited_by": ["max_in_flight"], "workable": 12, "paused": false,
+        "retrying": 2, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": 5300, "tenants": [],
+        "read_ahead_limited": false, "compacted": 0, "dead_letter_topic": "thumbnails.dead-letters",
+        "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40,
+        "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}],
+        "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null,
+        "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1},
+        "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null
+    }"#;
+    serde_json::from_str(text).expect("the example is JSON")
 }
 
 /// A message that a worker holds.

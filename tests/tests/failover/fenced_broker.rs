@@ -41,7 +41,7 @@ async fn read_and_commit(kafka: &TestKafka, client: &ApiClient, id: &str, offset
 }
 
 async fn receive(queue: &TestQueue, offset: i64) {
-    let body = queue.receive_body(&json!({"start": "earliest"}));
+    let body = queue.receive_body(&json!({}));
     eventually(DEADLINE, "the queue delivers the record", async || {
         let response = queue.post("receive", body.clone()).await.response();
         let mut messages = response.json["messages"].as_array().into_iter().flatten();

@@ -62,7 +62,10 @@ impl AppState {
                 services.response_budget.clone(),
                 ForwardMetrics::register(metrics)?,
             ),
-            peer_server: sluice_transport::Server::new(credentials(&config.cluster), config.limits.connections() as usize),
+            peer_server: sluice_transport::Server::new(
+                credentials(&config.cluster),
+                config.limits.connections() as usize,
+            ),
             services,
         })
     }

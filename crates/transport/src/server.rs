@@ -51,7 +51,8 @@ impl Server {
     /// Creates a server that refuses calls of [`Lane::Clients`] while it has `max_calls` open calls.
     pub fn new(credentials: Credentials, max_calls: usize) -> Self {
         Self(Arc::new(ServerState {
-credentials, max_calls,
+            credentials,
+            max_calls,
             rejected: RejectedPeers::default(),
             calls: Mutex::default(),
         }))
@@ -152,7 +153,8 @@ impl AcceptedConnection {
         let _closing = CloseOnDrop(&link);
         let caller = &self.hello.sender;
         let is_retired = AtomicBool::new(false);
-        let refuses_calls = || is_retired.load(Ordering::Relaxed) || self.server.is_full(self.hello.lane);
+        let refuses_calls =
+            || is_retired.load(Ordering::Relaxed) || self.server.is_full(self.hello.lane);
         let on_frame = |frame: Frame<'_>| {
             match frame {
                 Frame::Message(call, _) if refuses_calls() => {

@@ -68,7 +68,8 @@ impl Connection {
                 open: HashMap::new(),
                 unconfirmed: Vec::new(),
                 last_call_at: Instant::now(),
-                is_retired: false, is_ping_late: false,
+                is_retired: false,
+                is_ping_late: false,
             }),
         })
     }
@@ -194,11 +195,11 @@ impl Connection {
             if let Ok(pinged) = timeout(PING_TIMEOUT, &mut pinging).await {
                 pinged?;
             } else {
-self.on_late_ping();
+                self.on_late_ping();
                 pinging.await?;
             }
             let mut calls = self.calls.lock();
-calls.is_ping_late = false;
+            calls.is_ping_late = false;
             calls.unconfirmed.drain(..sent_reports);
             let is_unused = calls.open.is_empty() && calls.unconfirmed.is_empty();
             if is_unused && (calls.is_retired || calls.last_call_at.elapsed() > IDLE_TIMEOUT) {

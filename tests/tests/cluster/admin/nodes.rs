@@ -199,7 +199,6 @@ async fn a_node_without_a_volume_shows_itself_and_cannot_drain() {
 
 /// Each side logs the problem once, however often the other one tries.
 #[tokio::test]
-#[ignore = "a variant of a faster test: make soak"]
 async fn a_node_of_another_cluster_or_without_the_secret_stays_outside() {
     let cluster = start(NO_KAFKA, &[]).await;
     let admin = cluster.node(0).admin();

@@ -235,7 +235,17 @@ impl<P: Peers + Clone> Pusher<P> {
             return Backpressure::default();
         }
         let affordable = self.requests.len() + self.buffer.len() + self.headroom();
-        self.flow.backpressure(affordable, now)
+        let mut backpressure = self.flow.backpressure(affordable, now);
+        // There is no other tenant to keep room for, and new messages must get past retries that hang.
+        if !self.has_tenants() && !self.flow.is_down() {
+            backpressure.failing_tenants.clear();
+        }
+        backpressure
+    }
+
+    fn has_tenants(&self) -> bool {
+        let assignment = self.assignment.as_ref();
+        assignment.is_some_and(|assignment| assignment.spec.tenant_header.is_some())
     }
 
     fn waits_for_other_nodes(&self) -> bool {
@@ -567,10 +577,6 @@ impl<P: Peers + Clone> Pusher<P> {
             Some(error) => tracing::warn!(queue = %self.queue, ?state, error, "push is failing"),
             None => tracing::info!(queue = %self.queue, "push is active"),
         }
-        let has_tenants = self
-            .assignment
-            .as_ref()
-            .is_some_and(|assignment| assignment.spec.tenant_header.is_some());
         *status = PushStatus {
             state,
             error: error.cloned(),
@@ -581,7 +587,7 @@ impl<P: Peers + Clone> Pusher<P> {
                 rate_per_second: limits.rate,
                 reason: self.overload.clone(),
             }),
-            slowed_tenants: if has_tenants {
+            slowed_tenants: if self.has_tenants() {
                 self.flow.slowed_tenants()
             } else {
                 0

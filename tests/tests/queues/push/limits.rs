@@ -138,11 +138,11 @@ async fn records_that_expand_count_with_the_size_of_their_json() {
         ..200.into()
     });
     let setup = Setup::start(node, endpoint).await;
-    let item = json!({"type": "enum", "name": "Item", "symbols": ["s".repeat(200)]});
+    let item = json!({"type": "enum", "name": "Item", "symbols": ["s".repeat(100)]});
     let schema = json!({"type": "array", "items": item});
     let id = registry.register(&unique("push"), &schema).await;
-    // One block of 1,024 items, and the end of the array.
-    let value = [&[0], &id.to_be_bytes()[..], &[0x80, 0x10], &[0; 1_025]].concat();
+    // One block of 2,048 items, and the end of the array.
+    let value = [&[0], &id.to_be_bytes()[..], &[0x80, 0x20], &[0; 2_049]].concat();
     setup
         .topic
         .produce((0..8).map(|_| TestRecord::value(value.clone())))
@@ -155,7 +155,7 @@ async fn records_that_expand_count_with_the_size_of_their_json() {
     let requests = setup.wait_for_requests(200, 8).await;
     let mut arrivals = Vec::from_iter(requests.iter().map(|request| request.arrived_at));
     arrivals.sort();
-    // Half of 1 MiB is enough for two bodies of 208 kB at a time.
+    // Half of 1 MiB is enough for two bodies of 211 kB at a time.
     for three in arrivals.windows(3) {
         assert!(three[2] - three[0] >= RESPONSE_TIME);
     }

@@ -211,7 +211,8 @@ struct PushFailure {
     offset: ApiOffset,
     /// The status, or why there is none.
     error: String,
-    /// The start of the response's body; `null` if you may not read the queue's topics.
+    /// The start of the response's body; `null` if you may not read the queue's topics, or if the queue no
+    /// longer reads this one.
     #[schema(required)]
     response: Option<String>,
 }
@@ -259,11 +260,12 @@ impl PushDescription {
             }),
             slowed_tenants: status.slowed_tenants,
             last_failure: status.last_failure.map(|it| PushFailure {
+                // The caller's rights were not checked for a topic that was taken out since.
+                response: (may_read && spec.topics.contains(&it.at.topic)).then_some(it.response),
                 topic: ApiTopicName(it.at.topic),
                 partition: ApiPartition(it.at.partition),
                 offset: ApiOffset(it.offset),
                 error: it.error,
-                response: may_read.then_some(it.response),
             }),
         })
     }

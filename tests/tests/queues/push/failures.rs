@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{EndpointResponse, TestEndpoint, TestNode};
+use sluice_tests::{EndpointResponse, TestEndpoint, TestNode, TestTopic};
 
 use super::{Setup, TOKEN};
 use crate::queues::{DEADLINE, letter_topic, wait_for_description, wait_for_letters};
@@ -151,6 +151,13 @@ async fn a_bad_message_is_named_and_neither_it_nor_a_slow_request_stops_others_a
 
     setup.wait_for_requests(200, 20).await;
     assert_eq!(setup.endpoint.count(202), 1);
+
+    // The response can quote the message, so it is not shown once its topic is taken out.
+    let other = TestTopic::create_for_node(&setup.node, 1, &[]).await;
+    let mut without_topic = setup.configuration(10_000, json!({}));
+    without_topic["topics"] = json!([other.name()]);
+    let changed = setup.queue.configure(without_topic).await.expect(200);
+    assert!(!changed.text.contains("no such user"), "{}", changed.text);
 }
 
 #[tokio::test]

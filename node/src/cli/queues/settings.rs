@@ -60,14 +60,14 @@ pub(super) struct CreateArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct ChangeArgs {
     pub(super) queue: GroupId,
-    /// Replaces the topics. Unfinished messages of a topic that is left out are dropped
+    /// Replaces the topics. Unfinished messages of a topic that is left out wait for it
     #[arg(long, value_name = "TOPIC,…", value_delimiter = ',')]
     topics: Option<Vec<TopicName>>,
     #[command(flatten)]
     start: Start,
     #[command(flatten)]
     settings: Settings,
-    /// Does not ask before it drops a topic, or has a push run with your rights
+    /// Does not ask before it removes a topic, or has a push run with your rights
     #[arg(long)]
     yes: bool,
 }
@@ -210,7 +210,7 @@ pub(super) async fn change(queue: &Queue<'_>, args: &ChangeArgs) -> Result<(), F
     if let Some(topics) = &args.topics {
         let current: Vec<TopicName> = queue.client.parse(&described["topics"])?;
         for removed in current.iter().filter(|it| !topics.contains(it)) {
-            let question = format!("Drop the unfinished messages of the topic {removed}?");
+            let question = format!("Stop delivering the messages of the topic {removed}?");
             confirm(&question, args.yes)?;
         }
         configuration["topics"] = json!(topics);

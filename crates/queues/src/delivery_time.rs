@@ -1,5 +1,7 @@
 //! Reads the header `sluice-deliver-at`, in the forms that native producers write.
 
+use std::ops::Range;
+
 use sluice_types::RecordHeaders;
 
 pub(crate) const DELIVER_AT: &[u8] = b"sluice-deliver-at";
@@ -9,8 +11,9 @@ pub(crate) const DELIVER_AT: &[u8] = b"sluice-deliver-at";
 pub(crate) const INVALID_TIME: &str =
     "sluice-deliver-at must be text: milliseconds since 1970, or an RFC 3339 time";
 
-/// A time in 1973. Smaller numbers are seconds or durations, and their messages would be due at once.
-const MIN_MILLIS: f64 = 1e11;
+/// The years 2001 to 2286. Other numbers are durations or have another unit, so their messages would
+/// be due at once, or never.
+const VALID_MILLIS: Range<f64> = 1e12..1e13;
 
 /// The time before which a record must not be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +41,7 @@ fn parse(value: &[u8]) -> Option<i64> {
     let text = str::from_utf8(value).ok()?.trim_matches('"');
     if let Ok(millis) = text.parse::<f64>() {
         // As a time and as a duration, 0 means at once.
-        let is_time = millis == 0.0 || (millis.is_finite() && millis >= MIN_MILLIS);
+        let is_time = millis == 0.0 || VALID_MILLIS.contains(&millis);
         return is_time.then_some(millis.ceil() as i64);
     }
     let time: jiff::Timestamp = text.parse().ok()?;
@@ -58,7 +61,6 @@ mod tests {
             ("1800000000000", Some(TIME)),
             ("1800000000000.25", Some(TIME + 1)),
             ("1.8E12", Some(TIME)),
-            ("9223372036854775807", Some(i64::MAX)),
             ("0", Some(0)),
             ("2027-01-15T08:00:00Z", Some(TIME)),
             ("2027-01-15T03:00:00-05:00", Some(TIME)),
@@ -67,6 +69,8 @@ mod tests {
             // Without an offset, the time zone is unknown.
             ("2027-01-15T08:00:00", None),
             ("1800000000.25", None),
+            ("1800000000000000", None),
+            ("202701150800", None),
             ("86400000", None),
             ("-1", None),
             ("NaN", None),

@@ -51,7 +51,8 @@ async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     let name = topic.name();
     let record = |delay_ms| json!({"value": 1, "delay_ms": delay_ms});
     let at = |time| json!({"value": 1, "headers": {"sluice-deliver-at": time}});
-    let too_long = json!({"records": [record(0), record(YEAR_MS + 1), at("tomorrow"), at("1800000000000000")]});
+    let too_long =
+        json!({"records": [record(0), record(YEAR_MS + 1), at("tomorrow"), at("9999999999999")]});
     let refused = client.produce(name, &[], too_long).await;
     assert_eq!(
         invalid_fields(&refused.expect_problem(422, "invalid_field")),
@@ -64,9 +65,7 @@ async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     let many = json!({"records": vec![record(YEAR_MS); MANY]});
     client.produce(name, &[], many).await.expect(200);
     let with_header = |value| TestRecord::value(value).header("sluice-deliver-at", value);
-    topic
-        .produce(["9223372036854775807", "0"].map(with_header))
-        .await;
+    topic.produce(["9999999999999", "0"].map(with_header)).await;
     let first = queue.receive_count(1, json!({})).await;
     assert_eq!(offsets(&first), [MANY as i64 + 1]);
     queue.ack(&first).await;
@@ -88,7 +87,7 @@ async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
 async fn a_delay_also_holds_for_records_that_do_not_fit_into_a_fetch() {
     let (topic, queue) = new_queue(1).await;
     let large = TestRecord::value("x".repeat(900_000));
-    let delayed = large.header("sluice-deliver-at", i64::MAX.to_string());
+    let delayed = large.header("sluice-deliver-at", "9999999999999");
     let records = std::iter::repeat_n(delayed, 12).chain([TestRecord::value("now")]);
     topic.produce_compressed(records).await;
     let messages = queue.receive(json!({"max_records": 20})).await;

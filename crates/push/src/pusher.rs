@@ -207,6 +207,9 @@ impl<P: Peers + Clone> Pusher<P> {
                 Ok(()) = assignments.changed() => {
                     let next = assignments.borrow_and_update().clone();
                     self.set_assignment(next);
+                    // These messages may be of a topic that the new URL must not get.
+                    receiving = None;
+                    self.buffer.clear();
                     refresh_at = now;
                 }
                 Ok(()) = access_rules.changed() => refresh_at = now,

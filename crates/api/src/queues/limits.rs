@@ -17,8 +17,12 @@ inline_schema!(Rate = json!({"type": "number", "minimum": 0.001, "maximum": 1_00
 impl Rate {
     fn parse(value: &Value) -> Result<Self, String> {
         let rate = value.as_f64().and_then(DeliveryRate::new);
-        rate.map(Self)
-            .ok_or_else(|| must_be("a number from 0.001 to 1000000", value))
+        rate.map(Self).ok_or_else(|| {
+            must_be(
+                "a number from 0.001 to 1000000, or null for no limit",
+                value,
+            )
+        })
     }
 }
 

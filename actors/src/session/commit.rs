@@ -103,8 +103,9 @@ impl SessionActor {
                 let mut received = commit_result.committed.clone();
                 if let Some(log_ends) = log_ends {
                     // Nobody has delivered what is beyond the log, and the reset policy would apply there.
+                    // If the end is not known, the commit counts, as it would for the next owner.
                     received
-                        .retain(|at, offset| log_ends.get(at).is_some_and(|end| *offset <= *end));
+                        .retain(|at, offset| log_ends.get(at).is_none_or(|end| *offset <= *end));
                 }
                 if let Commit::Held(_) = commit.what {
                     // The REST Proxy's API adds 1 to offsets. A client that has added 1 itself would

@@ -247,17 +247,17 @@ impl SubscriptionState {
             let topic_partition = &partition.topic_partition;
             let start_override = start_overrides.get(topic_partition);
             // A commit of plain offsets does not show whether its records are from before the seek.
+            // After a handover, the position is further on, and `began_at` is the last commit.
+            let starts = [partition.read_start, partition.began_at];
             let starts_at_seek = match start_override {
                 Some(start) => {
                     let is_seek = matches!(
                         start.source,
                         OverrideSource::Seek(_) | OverrideSource::Operator { .. }
                     );
-                    is_seek && partition.read_start == start.offset
+                    is_seek && starts.contains(&start.offset)
                 }
-                None => {
-                    was_recreated(&topic_partition.topic) && partition.read_start == Offset::ZERO
-                }
+                None => was_recreated(&topic_partition.topic) && starts.contains(&Offset::ZERO),
             };
             partition.is_resumed &= !starts_at_seek;
             partition.last_seek = match start_override.map(|start| start.source) {

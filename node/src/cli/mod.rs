@@ -72,7 +72,7 @@ enum CliCommand {
     /// Lists, shows and moves consumer groups
     Groups(groups::Args),
     /// Manages queues, their messages and their dead letters
-    Queues(queues::Args),
+    Queues(Box<queues::Args>),
     /// Lists, shows and creates topics
     Topics(topics::Args),
     /// Writes each line of standard input to a topic
@@ -183,7 +183,7 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
         CliCommand::Status(args) => run_client(&args.port, &args, status::run),
         CliCommand::Sessions(args) => run_client(&args.port, &args, sessions::run),
         CliCommand::Groups(args) => run_client(&args.port, &args, groups::run),
-        CliCommand::Queues(args) => run_client(&args.port, &args, queues::run),
+        CliCommand::Queues(args) => run_client(&args.port, args.as_ref(), queues::run),
         CliCommand::Topics(args) => run_client(&args.port, &args, topics::run),
         CliCommand::Produce(args) => run_client(&args.port, &args, produce::run),
         CliCommand::Follow(args) => run_client(&args.port, &args, follow::run),

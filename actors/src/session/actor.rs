@@ -12,7 +12,7 @@ use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
 use sluice_kafka::member::{AssignmentStatus, GroupMember, MemberSettings, REQUEST_TIMEOUT};
 use sluice_kafka::{Kafka, KafkaCredentials};
 use sluice_runtime::{Admission, Budget, Count, Reservation, ResponseBudget};
-use sluice_types::{AssignmentMode, Clock, Epoch, Offset, Offsets, PartitionMap};
+use sluice_types::{AssignmentMode, Clock, Offset, Offsets, PartitionMap};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -128,7 +128,7 @@ impl SessionActor {
             node_kafka,
             span.clone(),
         );
-        if claim.epoch != Epoch::FIRST {
+        if open_request.is_takeover {
             member.state.note_earlier_owner();
         }
         Self {

@@ -57,6 +57,8 @@ REFUSED_FIELDS = {
     "last": "it excludes other parameters",
     "max_backoff_ms": "it must be at least backoff_ms",
     "backoff_ms": "it must be at most max_backoff_ms",
+    "tenant_max_in_flight": "it needs tenant_header",
+    "tenant_rate_per_second": "it needs tenant_header",
     "offsets": "the numbers are limited, and it needs a single topic",
     "partitions": "the numbers are limited",
     "push.secret": "these nodes have no secrets",

@@ -60,7 +60,7 @@ void sluice_refresh_if_outdated(rd_kafka_t *rk, const int32_t *ids, size_t count
                 rd_kafka_broker_destroy(connected);
         }
         if (unconnected) {
-                /* Each new connection begins with a request for metadata. */
+                /* The next call requests the metadata on this connection. */
                 rd_kafka_broker_schedule_connection(unconnected);
                 rd_kafka_broker_destroy(unconnected);
         }

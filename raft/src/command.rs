@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    Claim, ConsumerId, CreationStamp, Epoch, GroupId, Handover, Incarnation, KnownTopics, NodeId,
-    PartitionMap, Partitions, PrincipalName, QueueSpec, Right, SeekSeq, SessionOptions,
+    Claim, ConsumerId, CreationStamp, Epoch, Handover, Incarnation, KnownTopics, NodeId,
+    PartitionMap, Partitions, PrincipalName, QueueName, QueueSpec, Right, SeekSeq, SessionOptions,
     SessionSpec, StartOverride, Timestamp, TopicName,
 };
 
@@ -145,7 +145,7 @@ pub enum Command {
     },
     /// Creates a queue, or changes its configuration.
     PutQueue {
-        name: GroupId,
+        name: QueueName,
         /// The revision of the queue with this name that the proposer knows.
         revision: QueueRevision,
         spec: Arc<QueueSpec>,
@@ -155,13 +155,13 @@ pub enum Command {
     /// Starts the deletion of a queue. For clients, it no longer exists, but its delivery log must
     /// still be deleted in Kafka.
     DeleteQueue {
-        name: GroupId,
+        name: QueueName,
         /// The revision of the queue with this name that the proposer knows.
         revision: QueueRevision,
     },
     /// Removes a queue that is being deleted. Its name can then be used again.
     RemoveQueue {
-        name: GroupId,
+        name: QueueName,
         /// The revision that [`DeleteQueue`](Self::DeleteQueue) created.
         revision: QueueRevision,
     },
@@ -183,7 +183,7 @@ pub enum Command {
     },
     /// Gives a queue to a node that [accepts work](crate::Node::accepts_work).
     MoveQueue {
-        name: GroupId,
+        name: QueueName,
         /// The placement that ends. If the queue has another one by now, nothing changes.
         replaces: PlacementNumber,
         to: NodeId,

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::{ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueSpec, Timestamp};
+use sluice_types::{
+    ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueName, QueueSpec, Timestamp,
+};
 
 use crate::consensus::RegistryClient;
 use crate::replica::Replica;
@@ -152,8 +154,14 @@ impl RegistryHandle {
     }
 
     /// Returns the entry for a queue name from this node's replica, even if no such queue exists.
-    pub fn queue(&self, name: &GroupId) -> QueueEntry {
+    pub fn queue(&self, name: &QueueName) -> QueueEntry {
         self.inner.replica.read().queue(name)
+    }
+
+    /// Returns the queue that uses this Kafka group, if this node's replica has one.
+    pub fn queue_of_group(&self, group: &GroupId) -> Option<QueueName> {
+        QueueName::for_group(group)
+            .filter(|name| matches!(self.queue(name).status, QueueStatus::Active(_)))
     }
 
     /// Returns whether this node's replica has capacity for a further queue, of this principal if there
@@ -163,7 +171,7 @@ impl RegistryHandle {
     }
 
     /// Returns the queues that exist for clients, sorted by name, from this node's replica.
-    pub fn queues(&self) -> Vec<(GroupId, Arc<QueueSpec>)> {
+    pub fn queues(&self) -> Vec<(QueueName, Arc<QueueSpec>)> {
         let registry = self.inner.replica.read();
         let active = registry
             .queues()
@@ -186,7 +194,7 @@ impl RegistryHandle {
 
     /// Returns the owner of a queue, from this node's replica; `None` if there is no such queue, or no
     /// node can run it.
-    pub fn queue_owner(&self, name: &GroupId) -> Option<Node> {
+    pub fn queue_owner(&self, name: &QueueName) -> Option<Node> {
         self.inner.replica.read().queue_owner(name).cloned()
     }
 

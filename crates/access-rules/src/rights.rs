@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use sluice_types::{
-    AdminRight, Filter, GroupId, KafkaUserName, PrincipalName, ReadFilter, Right, TokenClaims,
-    TopicName,
+    AdminRight, Filter, GroupId, KafkaUserName, PrincipalName, QueueName, ReadFilter, Right,
+    TokenClaims, TopicName,
 };
 
 use crate::filter_rule::FilterRule;
@@ -22,11 +22,11 @@ pub struct RequiredRights<'a> {
     pub write: Vec<&'a TopicName>,
     /// The group in which records are consumed.
     pub group: Option<&'a GroupId>,
-    pub view_queue: Option<&'a GroupId>,
+    pub view_queue: Option<&'a QueueName>,
     /// The queue that is created, changed or deleted.
-    pub manage_queue: Option<&'a GroupId>,
+    pub manage_queue: Option<&'a QueueName>,
     /// The queue whose messages are sent to a URL.
-    pub push_queue: Option<&'a GroupId>,
+    pub push_queue: Option<&'a QueueName>,
     /// The subject whose schemas are looked up.
     pub view_schema: Option<&'a str>,
     /// The subjects under which schemas are registered.
@@ -51,7 +51,8 @@ impl<'a> RequiredRights<'a> {
 
     /// Returns the group or the queue that the request is about.
     pub fn group_or_queue(&self) -> Option<&GroupId> {
-        self.group.or(self.view_queue).or(self.manage_queue)
+        let queue = self.view_queue.or(self.manage_queue);
+        self.group.or(queue.map(QueueName::group))
     }
 }
 
@@ -168,11 +169,11 @@ impl Rights {
         self.includes(|role| &role.groups, group.as_str())
     }
 
-    fn can_view_queue(&self, queue: &GroupId) -> bool {
+    fn can_view_queue(&self, queue: &QueueName) -> bool {
         self.includes(|role| &role.view_queues, queue.as_str()) || self.can_manage_queue(queue)
     }
 
-    fn can_manage_queue(&self, queue: &GroupId) -> bool {
+    fn can_manage_queue(&self, queue: &QueueName) -> bool {
         self.includes(|role| &role.manage_queues, queue.as_str())
     }
 

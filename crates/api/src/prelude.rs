@@ -25,7 +25,7 @@ pub(crate) use sluice_http::{choice, inline_schema, operation, query_route};
 pub(crate) use sluice_runtime::Reservation;
 pub(crate) use sluice_runtime::telemetry::traces::TraceSpan;
 pub(crate) use sluice_types::{
-    ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, ReadFilter,
-    Timestamp, TopicName, TopicPartition,
+    ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, QueueName,
+    ReadFilter, Timestamp, TopicName, TopicPartition,
 };
 pub(crate) use utoipa::ToSchema;

@@ -13,7 +13,7 @@ use sluice_kafka::transaction::{TRANSACTION_TIMEOUT, writers_topic};
 use sluice_kafka::{Error, Feature, Kafka, NoKafkaUsers};
 use sluice_queues::{LOG_SETTINGS, log_topic};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, KafkaIdentity, TopicName};
+use sluice_types::{GroupId, KafkaIdentity, QueueName, TopicName};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -33,7 +33,7 @@ const TRANSACTION_STATE: (&str, &str) = (
 pub struct Resources {
     pub topics: Vec<TopicName>,
     pub groups: Vec<GroupId>,
-    pub queues: Vec<GroupId>,
+    pub queues: Vec<QueueName>,
 }
 
 /// What is missing for a purpose, such as an ACL.

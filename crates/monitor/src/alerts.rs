@@ -14,7 +14,7 @@ use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
-use sluice_types::{ConsumerId, GroupId, NodeName, TopicName};
+use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
 
@@ -47,7 +47,7 @@ pub struct Alert {
     #[schema(value_type = Option<String>, required)]
     pub group_id: Option<GroupId>,
     #[schema(value_type = Option<String>, required)]
-    pub queue: Option<GroupId>,
+    pub queue: Option<QueueName>,
     /// The session that `detail` describes. Other sessions of its group may have the same alert.
     #[schema(value_type = Option<String>, required)]
     pub consumer_id: Option<ConsumerId>,
@@ -105,7 +105,7 @@ impl Alert {
         self
     }
 
-    pub(crate) fn of_queue(mut self, queue: &GroupId) -> Self {
+    pub(crate) fn of_queue(mut self, queue: &QueueName) -> Self {
         self.queue = Some(queue.clone());
         self
     }
@@ -302,8 +302,10 @@ impl AlertMetric {
         let mut named = 0;
         for it in alerts {
             named += usize::from(it.group_id.is_some() || it.queue.is_some());
-            let [group, queue] = [&it.group_id, &it.queue].map(|name| match name {
-                Some(name) if named <= max_groups => name.as_str(),
+            let group = it.group_id.as_ref().map(GroupId::as_str);
+            let queue = it.queue.as_ref().map(QueueName::as_str);
+            let [group, queue] = [group, queue].map(|name| match name {
+                Some(name) if named <= max_groups => name,
                 Some(_) => OTHER,
                 None => "",
             });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
-use sluice_types::GroupId;
+use sluice_types::{GroupId, QueueName};
 use utoipa::ToSchema;
 
 use crate::{Monitor, millis};
@@ -24,7 +24,7 @@ pub(crate) const SHRINK_TIME: Duration = Duration::from_secs(15 * 60);
 pub enum Backlog {
     AllGroups,
     Group(GroupId),
-    Queue(GroupId),
+    Queue(QueueName),
 }
 
 impl PeerCall for Backlog {

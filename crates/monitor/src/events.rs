@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    ConsumerId, GroupId, NodeName, Offset, Offsets, Partition, PrincipalName, TopicName,
+    ConsumerId, GroupId, NodeName, Offset, Offsets, Partition, PrincipalName, QueueName, TopicName,
     TopicPartition,
 };
 use tokio::sync::watch;
@@ -79,7 +79,7 @@ pub struct Event {
     #[schema(value_type = Option<String>, required)]
     pub group_id: Option<GroupId>,
     #[schema(value_type = Option<String>, required)]
-    pub queue: Option<GroupId>,
+    pub queue: Option<QueueName>,
     /// Who has created the session, or acted on the messages of the queue; `null` without access
     /// control.
     #[schema(value_type = Option<String>, required)]

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
 use sluice_raft::Node;
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 use tokio::time::Instant;
 
 use crate::alerts::info;
@@ -31,7 +31,7 @@ impl PeerCall for FindingsQuery {
 pub struct Findings {
     /// The time of the last round of checks.
     pub(crate) at: i64,
-    pub(crate) dead_letters: BTreeMap<GroupId, DeadLetters>,
+    pub(crate) dead_letters: BTreeMap<QueueName, DeadLetters>,
     /// The critical alerts and warnings, each with the time at which it was last found.
     alerts: Vec<(Alert, i64)>,
     /// The samples of large backlogs; only in a response.

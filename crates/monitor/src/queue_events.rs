@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sluice_raft::{Node, QueueRevision};
-use sluice_types::{GroupId, NodeName, PrincipalName, QueueSpec};
+use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec};
 use tokio::time::timeout;
 
 use crate::{Event, EventKind, Monitor};
@@ -21,14 +21,14 @@ struct SeenQueue {
     owner: Node,
 }
 
-type SeenQueues = BTreeMap<GroupId, SeenQueue>;
+type SeenQueues = BTreeMap<QueueName, SeenQueue>;
 
 impl Monitor {
     /// Records that a request has changed the messages of a queue. `deed` is a verb phrase such as
     /// `purged it`.
     pub fn note_queue_action(
         &self,
-        queue: &GroupId,
+        queue: &QueueName,
         kind: EventKind,
         principal: Option<&PrincipalName>,
         deed: &str,
@@ -40,7 +40,7 @@ impl Monitor {
     /// Adds an event that only this node has seen.
     pub(crate) fn add_queue_event(
         &self,
-        queue: &GroupId,
+        queue: &QueueName,
         kind: EventKind,
         principal: Option<&PrincipalName>,
         detail: String,
@@ -89,7 +89,7 @@ impl Monitor {
     }
 
     fn note_changes(&self, before: &SeenQueues, now: &SeenQueues) {
-        let add = |name: &GroupId, queue: &SeenQueue, kind: EventKind, detail: String| {
+        let add = |name: &QueueName, queue: &SeenQueue, kind: EventKind, detail: String| {
             let SeenQueue {
                 revision, owner, ..
             } = queue;
@@ -127,7 +127,7 @@ impl Monitor {
     fn queue_event(
         &self,
         id: String,
-        queue: &GroupId,
+        queue: &QueueName,
         node: NodeName,
         kind: EventKind,
         detail: String,

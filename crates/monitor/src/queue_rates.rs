@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_queues::QueueStatus;
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 use utoipa::ToSchema;
 
 use crate::Monitor;
@@ -37,12 +37,12 @@ pub struct QueueRatesQuery;
 impl PeerCall for QueueRatesQuery {
     const PATH: &'static str = "/calls/queue-rates";
 
-    type Response = BTreeMap<GroupId, QueueRate>;
+    type Response = BTreeMap<QueueName, QueueRate>;
 }
 
 /// A request to a node for the rates that it has measured for one queue, the oldest first.
 #[derive(Serialize, Deserialize)]
-pub struct QueueRateHistoryQuery(pub GroupId);
+pub struct QueueRateHistoryQuery(pub QueueName);
 
 impl PeerCall for QueueRateHistoryQuery {
     const PATH: &'static str = "/calls/queue-rate-history";
@@ -192,7 +192,7 @@ impl DeliveryHistory {
 
 impl Monitor {
     /// Responds to a [`QueueRateHistoryQuery`].
-    pub fn queue_rate_history(&self, queue: &GroupId) -> Vec<QueueRate> {
+    pub fn queue_rate_history(&self, queue: &QueueName) -> Vec<QueueRate> {
         match self.checked_queues.lock().get(queue) {
             Some(queue) => queue
                 .deliveries
@@ -205,7 +205,7 @@ impl Monitor {
     }
 
     /// Responds to a [`QueueRatesQuery`], and has the queues checked again.
-    pub fn queue_rates(&self) -> BTreeMap<GroupId, QueueRate> {
+    pub fn queue_rates(&self) -> BTreeMap<QueueName, QueueRate> {
         self.queue_check_wanted.notify_one();
         let checked = self.checked_queues.lock();
         let rates = checked

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::StatusQuery;
 use sluice_queues::{QueueStatus, StuckMessage};
-use sluice_types::{GroupId, QueueSpec};
+use sluice_types::{QueueName, QueueSpec};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::alerts::{self, Alert, MessageDetail, Severity, critical, info, warning};
@@ -41,7 +41,7 @@ pub(crate) struct CheckedQueue {
     pub(crate) deliveries: DeliveryHistory,
 }
 
-pub(crate) type CheckedQueues = BTreeMap<GroupId, CheckedQueue>;
+pub(crate) type CheckedQueues = BTreeMap<QueueName, CheckedQueue>;
 
 impl CheckedQueue {
     fn new(status: QueueStatus, before: Option<DeadLetters>, now: i64) -> Self {
@@ -239,7 +239,7 @@ impl Monitor {
         self.note_checks(checks, is_first);
     }
 
-    fn note_checks(&self, checks: Vec<(GroupId, QueueStatus)>, is_first: bool) {
+    fn note_checks(&self, checks: Vec<(QueueName, QueueStatus)>, is_first: bool) {
         let depths = checks.iter();
         let now = self.now().as_millis();
         let depths = depths.map(|(name, it)| (Backlog::Queue(name.clone()), it.depth));

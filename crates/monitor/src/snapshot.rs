@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sluice_actors::SessionTotals;
 use sluice_kafka::ProducerTotals;
 use sluice_raft::agent::ClusterCondition;
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 
 /// The state of a node at one time. Counts of events are totals since the process started. The default
 /// is a healthy node that has done nothing.
@@ -24,7 +24,7 @@ pub struct NodeSnapshot {
     /// The deliveries of queues.
     pub delivered_messages: u64,
     /// The queues whose endpoint is down, or whose push is blocked.
-    pub failing_pushes: Vec<GroupId>,
+    pub failing_pushes: Vec<QueueName>,
     pub streamed_records: u64,
     pub streams_catching_up: u64,
 

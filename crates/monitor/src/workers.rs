@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sluice_types::{GroupId, PrincipalName, Timestamp};
+use sluice_types::{PrincipalName, QueueName, Timestamp};
 use utoipa::ToSchema;
 
 /// For how many milliseconds after its last request a worker is listed.
@@ -63,7 +63,7 @@ pub struct QueueWorkers(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    workers: HashMap<(GroupId, WorkerId), Worker>,
+    workers: HashMap<(QueueName, WorkerId), Worker>,
     /// How many workers were left when idle ones were last forgotten.
     kept: usize,
 }
@@ -72,7 +72,7 @@ impl QueueWorkers {
     /// Notes a request of a worker.
     pub fn note(
         &self,
-        queue: &GroupId,
+        queue: &QueueName,
         id: &WorkerId,
         now: Timestamp,
         change: impl FnOnce(&mut Worker),
@@ -96,7 +96,7 @@ impl QueueWorkers {
     }
 
     /// Returns the recent workers of a queue.
-    pub fn of(&self, queue: &GroupId, now: Timestamp) -> Vec<Worker> {
+    pub fn of(&self, queue: &QueueName, now: Timestamp) -> Vec<Worker> {
         let inner = self.0.lock();
         let workers = inner.workers.iter();
         let recent = workers.filter(|((of, _), it)| of == queue && it.is_recent(now));

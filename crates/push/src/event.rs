@@ -16,7 +16,7 @@ use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder, needs_schema};
 use sluice_queues::Message;
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceContext};
 use sluice_runtime::{Deadline, WaitingShare};
-use sluice_types::{Format, GroupId, PushSpec, RecordHeaders, RecordRef, Timestamp};
+use sluice_types::{Format, PushSpec, QueueName, RecordHeaders, RecordRef, Timestamp};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -47,7 +47,7 @@ const BINARY: &str = "application/octet-stream";
 
 /// Returns the id of a message, which is the same in every attempt and after a redrive. The
 /// timestamp tells the records of a recreated topic from the earlier ones.
-pub(crate) fn message_id(queue: &GroupId, message: &Message) -> Uuid {
+pub(crate) fn message_id(queue: &QueueName, message: &Message) -> Uuid {
     let topic = &message.topic;
     let partition = message.partition.get();
     let offset = message.offset.get();

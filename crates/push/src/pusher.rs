@@ -11,7 +11,7 @@ use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
 use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
-use sluice_types::{GroupId, PushSpec, QueueSpec};
+use sluice_types::{PushSpec, QueueName, QueueSpec};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -91,7 +91,7 @@ impl Assignment {
 pub(crate) struct Pusher<P> {
     shared: Arc<Shared>,
     peers: P,
-    queue: GroupId,
+    queue: QueueName,
     status: StatusSlot,
     /// `None` while it only waits for its open requests.
     assignment: Option<Assignment>,
@@ -136,17 +136,15 @@ impl<P: Peers + Clone> Pusher<P> {
     pub(crate) fn new(
         shared: Arc<Shared>,
         peers: P,
-        queue: GroupId,
+        queue: QueueName,
         first: Assignment,
         status: StatusSlot,
     ) -> Self {
-        // A budget has a share for each name.
-        let name = queue.as_str().parse().ok();
         Self {
             endpoint: Err("push is starting".to_owned()),
             flow: Flow::new(first.limits(), Instant::now()),
-            memory: shared.memory.of(name.as_ref()),
-            connections: shared.connections.of(name.as_ref()),
+            memory: shared.memory.of_queue(&queue),
+            connections: shared.connections.of_queue(&queue),
             job_bytes: LimitSettings::CONNECTION_BYTES,
             converted_bytes: 0,
             conversions: Arc::new(Semaphore::new(MAX_CONVERSIONS)),

@@ -20,7 +20,7 @@ use sluice_config::{Config, PushSettings};
 use sluice_formats::RecordEncoder;
 use sluice_raft::RegistryHandle;
 use sluice_runtime::{Budget, Capacity, Count, ResponseBudget, Tasks, register_scraped};
-use sluice_types::{Clock, GroupId};
+use sluice_types::{Clock, QueueName};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -94,7 +94,7 @@ struct PushGauges {
 #[derive(Clone)]
 pub struct Pushers {
     shared: Arc<Shared>,
-    running: Arc<Mutex<HashMap<GroupId, RunningPusher>>>,
+    running: Arc<Mutex<HashMap<QueueName, RunningPusher>>>,
 }
 
 impl Pushers {
@@ -110,7 +110,7 @@ impl Pushers {
         let attempts =
             IntCounterVec::new(Opts::new("sluice_push_attempts_total", help), &["result"])?;
         metrics.register(Box::new(attempts.clone()))?;
-        let running = Arc::<Mutex<HashMap<GroupId, RunningPusher>>>::default();
+        let running = Arc::<Mutex<HashMap<QueueName, RunningPusher>>>::default();
         let scraped = Arc::clone(&running);
         let max_queues = config.metrics.max_groups;
         register_scraped(metrics, move |gauges: &PushGauges| {
@@ -143,7 +143,7 @@ impl Pushers {
     }
 
     /// Returns the queues that this node pushes, and whose endpoint is down or whose push is blocked.
-    pub fn failing_queues(&self) -> Vec<GroupId> {
+    pub fn failing_queues(&self) -> Vec<QueueName> {
         let running = self.running.lock();
         let failing = running
             .iter()
@@ -196,7 +196,7 @@ impl Pushers {
     }
 
     /// Returns the queues with push that this node owns, unless they are paused.
-    fn assignments(&self) -> HashMap<GroupId, Assignment> {
+    fn assignments(&self) -> HashMap<QueueName, Assignment> {
         let parts = &self.shared.parts;
         let mut assignments = HashMap::new();
         for (queue, spec) in parts.registry.queues() {
@@ -212,7 +212,7 @@ impl Pushers {
 
     fn start(
         &self,
-        queue: GroupId,
+        queue: QueueName,
         first: Assignment,
         peers: &(impl Peers + Clone),
     ) -> RunningPusher {

@@ -2,14 +2,14 @@
 
 use sluice_access_rules::{Caller, CredentialKind, IdentifiedSender, Mode, Rules};
 use sluice_cluster::queues::push_rights;
-use sluice_types::{GroupId, Timestamp, TokenClaims};
+use sluice_types::{QueueName, Timestamp, TokenClaims};
 
 use crate::pusher::Assignment;
 
 /// Returns that principal with the rights that it has now. The error says what it lacks.
 pub(crate) fn check_rights(
     rules: Option<&Rules>,
-    queue: &GroupId,
+    queue: &QueueName,
     assignment: &Assignment,
     now: Timestamp,
 ) -> Result<Caller, String> {

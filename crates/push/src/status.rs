@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
-use sluice_types::{GroupId, Offset, TopicPartition};
+use sluice_types::{Offset, QueueName, TopicPartition};
 
 /// What the push of a queue does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,11 +56,11 @@ pub struct FailedMessage {
     pub response: String,
 }
 
-pub type PushStatuses = BTreeMap<GroupId, PushStatus>;
+pub type PushStatuses = BTreeMap<QueueName, PushStatus>;
 
 /// A query to a node about its pusher for this queue, or about all.
 #[derive(Serialize, Deserialize)]
-pub struct PushQuery(pub Option<GroupId>);
+pub struct PushQuery(pub Option<QueueName>);
 
 impl PeerCall for PushQuery {
     const PATH: &'static str = "/calls/push-status";

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as Slice;
 use sluice_kafka::{NewRecord, Record};
 use sluice_types::{
-    GroupId, HeaderRef, Offset, Partition, RecordHeaders, TopicName, TopicPartition,
+    HeaderRef, Offset, Partition, QueueName, RecordHeaders, TopicName, TopicPartition,
 };
 
 use crate::log::{decode, encode, value_of};
@@ -46,12 +46,12 @@ pub enum DeadLetterAction {
 
 /// The writer and reader of the dead letters of one queue.
 pub(crate) struct DeadLetters {
-    queue: GroupId,
+    queue: QueueName,
     key: hmac::Key,
 }
 
 impl DeadLetters {
-    pub(crate) fn new(queue: GroupId, secret: &[u8]) -> Self {
+    pub(crate) fn new(queue: QueueName, secret: &[u8]) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         Self { queue, key }
     }

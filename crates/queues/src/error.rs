@@ -1,6 +1,6 @@
 //! Defines the errors of queues.
 
-use sluice_types::{GroupId, Offset, QueueOrder, TopicName, TopicPartition};
+use sluice_types::{GroupId, Offset, QueueName, QueueOrder, TopicName, TopicPartition};
 
 use crate::{ForeignConsumers, Position, ReplayId};
 
@@ -25,7 +25,7 @@ pub enum Error {
     ConsumerGroupExists(GroupId),
     /// The group with the name of a new queue was handed over, and no consumer has committed since.
     #[error("the queue {0} was handed over to consumers")]
-    HandedOver(GroupId),
+    HandedOver(QueueName),
     /// Consumers already use the group that the queue should hand over.
     #[error("{0}")]
     ForeignConsumers(ForeignConsumers),

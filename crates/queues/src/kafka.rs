@@ -27,8 +27,8 @@ use sluice_kafka::{
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
-    GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, Partitions,
-    QueueGroup, QueueSpec, Timestamp, TopicName, TopicPartition,
+    IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, Partitions, QueueGroup,
+    QueueName, QueueSpec, Timestamp, TopicName, TopicPartition,
 };
 use tokio::sync::OnceCell;
 
@@ -69,7 +69,7 @@ impl QueueClients {
 /// Kafka, for one queue.
 pub struct KafkaStorage {
     clients: Arc<QueueClients>,
-    queue: GroupId,
+    queue: QueueName,
     topic: TopicName,
     registry_id: String,
     kafka_id: OnceCell<String>,
@@ -79,7 +79,7 @@ pub struct KafkaStorage {
 
 impl KafkaStorage {
     /// `registry_id` must be the same on all nodes, and change when the registry is lost.
-    pub fn new(clients: &Arc<QueueClients>, queue: &GroupId, registry_id: String) -> Self {
+    pub fn new(clients: &Arc<QueueClients>, queue: &QueueName, registry_id: String) -> Self {
         Self {
             clients: Arc::clone(clients),
             queue: queue.clone(),
@@ -134,7 +134,7 @@ impl Storage for KafkaStorage {
             return self.create_dead_letter_topic(spec).await;
         }
         // A topic that a client has chosen belongs to somebody else.
-        let is_own = QueueSpec::default_dead_letter_topic(&self.queue).as_ref() == Ok(topic);
+        let is_own = self.queue.default_dead_letter_topic() == *topic;
         if bytes == 0 || !is_own || self.max_batch_bytes(topic).await >= Some(bytes) {
             return Ok(());
         }
@@ -274,7 +274,7 @@ impl Storage for KafkaStorage {
     async fn publish(&self, offsets: Offsets, relation: QueueGroup) -> Result<(), KafkaError> {
         let metadata = self.own_mark(relation).await?.to_metadata();
         self.admin()
-            .publish_offsets(self.queue.clone(), offsets, metadata)
+            .publish_offsets(self.queue.group().clone(), offsets, metadata)
             .await
     }
 
@@ -284,7 +284,7 @@ impl Storage for KafkaStorage {
     ) -> Result<PartitionMap<GroupCommit>, KafkaError> {
         let admin = self.admin();
         let committed = admin
-            .committed(self.queue.clone(), Some(partitions))
+            .committed(self.queue.group().clone(), Some(partitions))
             .await?;
         Ok(committed.map(
             |_, (offset, metadata)| match GroupMark::from_metadata(metadata) {
@@ -300,7 +300,7 @@ impl Storage for KafkaStorage {
         }
         let groups = self
             .admin()
-            .describe_groups(vec![self.queue.clone()])
+            .describe_groups(vec![self.queue.group().clone()])
             .await?;
         let first = groups.first().and_then(|group| group.members.first());
         Ok(first.map(|member| {

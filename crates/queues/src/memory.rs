@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sluice_runtime::{Budget, Reservation, fair_share};
-use sluice_types::{GroupId, PrincipalName};
+use sluice_types::{PrincipalName, QueueName};
 
 use crate::engine::{MemoryLimits, Usage};
 
@@ -22,9 +22,9 @@ impl SharedBudget {
         }
     }
 
-    fn of(&self, queue: Option<&PrincipalName>, creator: Option<&PrincipalName>) -> Self {
+    fn of(&self, queue: &QueueName, creator: Option<&PrincipalName>) -> Self {
         Self {
-            by_queue: self.by_queue.of(queue),
+            by_queue: self.by_queue.of_queue(queue),
             by_creator: self.by_creator.of(creator),
         }
     }
@@ -57,12 +57,10 @@ impl Memory {
 
     /// Returns the shares of a queue.
     #[must_use]
-    pub fn of(&self, queue: &GroupId, creator: Option<&PrincipalName>) -> Self {
-        let checksum = crc32fast::hash(queue.as_str().as_bytes());
-        let name = format!("{checksum:08x}").parse().ok();
+    pub fn of(&self, queue: &QueueName, creator: Option<&PrincipalName>) -> Self {
         Self {
-            records: self.records.of(name.as_ref(), creator),
-            state: self.state.of(name.as_ref(), creator),
+            records: self.records.of(queue, creator),
+            state: self.state.of(queue, creator),
         }
     }
 

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use sluice_kafka::Record;
-use sluice_types::{GroupId, RecordHeaders, Timestamp};
+use sluice_types::{QueueName, RecordHeaders, Timestamp};
 
 use crate::delivery_time::{DELIVER_AT, DeliveryTime};
 use crate::state::{Id, SourceId, TenantId, Token};
@@ -87,13 +87,13 @@ impl Receipt {
     /// The length of its fields and their checksum, before they are encoded as Base64.
     const BYTES: usize = 24;
 
-    fn checksum(fields: &[u8], queue: &GroupId) -> [u8; 4] {
+    fn checksum(fields: &[u8], queue: &QueueName) -> [u8; 4] {
         let checksum = crc32fast::hash(fields) ^ crc32fast::hash(queue.as_str().as_bytes());
         checksum.to_be_bytes()
     }
 
     /// Returns the text that clients get. It ends with a checksum, which covers the queue's name.
-    pub fn to_text(self, queue: &GroupId) -> String {
+    pub fn to_text(self, queue: &QueueName) -> String {
         let mut bytes = Vec::with_capacity(Self::BYTES);
         bytes.extend(self.token.queue.to_be_bytes());
         bytes.extend(self.token.message.to_be_bytes());
@@ -108,7 +108,7 @@ impl Receipt {
     }
 
     /// Returns `None` unless the text is exactly a receipt of this queue.
-    pub fn parse(text: &str, queue: &GroupId) -> Option<Self> {
+    pub fn parse(text: &str, queue: &QueueName) -> Option<Self> {
         let encoded = text.strip_prefix(Self::PREFIX)?;
         let mut bytes = [0; Self::BYTES];
         let length = URL_SAFE_NO_PAD.decode_slice(encoded, &mut bytes).ok()?;

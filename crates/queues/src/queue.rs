@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ring::rand::{SystemRandom, generate};
 use sluice_kafka::Error as KafkaError;
-use sluice_types::{GroupId, Limit, QueueSpec};
+use sluice_types::{Limit, QueueName, QueueSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -37,7 +37,7 @@ const START_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a queue runs with.
 pub struct QueueParts {
-    pub name: GroupId,
+    pub name: QueueName,
     pub spec: Arc<QueueSpec>,
     pub storage: Arc<dyn Storage>,
     pub clock: Arc<dyn SharedClock>,

@@ -20,14 +20,15 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::marker::PhantomData;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prometheus::IntGauge;
-use sluice_types::PrincipalName;
+use sluice_types::{PrincipalName, QueueName};
 
-/// The table of principals looks for idle ones when it has at least this many.
+/// The table of shares looks for idle ones when it has at least this many.
 const MIN_SWEEP_SIZE: usize = 64;
 
 /// Returns the most that a principal may use, if it uses `own` and `free` is still free: half of
@@ -62,43 +63,52 @@ struct Total {
     limit: u64,
     min_share: u64,
     used: AtomicU64,
-    principals: Mutex<PrincipalTable>,
+    shares: Mutex<ShareTable>,
     gauge: Option<IntGauge>,
 }
 
-/// The share of one principal.
+/// The party whose reservations count together in one share.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum ShareOwner {
+    Principal(PrincipalName),
+    /// All callers without a principal.
+    Unidentified,
+    Queue(QueueName),
+    Network(IpAddr),
+}
+
 #[derive(Debug)]
 struct Share {
-    /// `None` stands for all callers without a principal.
-    name: Option<PrincipalName>,
+    owner: ShareOwner,
     used: AtomicU64,
     /// Locked by the first of those who wait for capacity in this share.
     queue: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct PrincipalTable {
-    by_name: HashMap<Option<PrincipalName>, Arc<Share>>,
-    /// At which size idle principals are looked for again.
+struct ShareTable {
+    by_owner: HashMap<ShareOwner, Arc<Share>>,
+    /// At which size idle shares are looked for again.
     sweep_size: usize,
 }
 
-impl PrincipalTable {
-    fn get(&mut self, name: Option<PrincipalName>) -> Arc<Share> {
-        if let Some(share) = self.by_name.get(&name) {
+impl ShareTable {
+    fn get(&mut self, owner: ShareOwner) -> Arc<Share> {
+        if let Some(share) = self.by_owner.get(&owner) {
             return Arc::clone(share);
         }
-        if self.by_name.len() >= self.sweep_size.max(MIN_SWEEP_SIZE) {
+        if self.by_owner.len() >= self.sweep_size.max(MIN_SWEEP_SIZE) {
             // The requests of a principal share the counter with the table.
-            self.by_name.retain(|_, share| Arc::strong_count(share) > 1);
-            self.sweep_size = 2 * self.by_name.len();
+            self.by_owner
+                .retain(|_, share| Arc::strong_count(share) > 1);
+            self.sweep_size = 2 * self.by_owner.len();
         }
         let share = Arc::new(Share {
-            name: name.clone(),
+            owner: owner.clone(),
             used: AtomicU64::new(0),
             queue: tokio::sync::Mutex::default(),
         });
-        self.by_name.insert(name, Arc::clone(&share));
+        self.by_owner.insert(owner, Arc::clone(&share));
         share
     }
 }
@@ -121,7 +131,7 @@ impl<U> Budget<U> {
             limit,
             min_share,
             used: AtomicU64::new(0),
-            principals: Mutex::default(),
+            shares: Mutex::default(),
             gauge,
         });
         Self {
@@ -147,19 +157,40 @@ impl<U> Budget<U> {
     /// Returns a principal's share of the budget. Without a principal, this is the whole budget.
     #[must_use]
     pub fn of(&self, principal: Option<&PrincipalName>) -> Self {
-        let share = |name: &PrincipalName| self.total.principals.lock().get(Some(name.clone()));
-        Self {
-            total: Arc::clone(&self.total),
-            share: principal.map(share),
-            unit: PhantomData,
+        match principal {
+            Some(name) => self.owned_by(ShareOwner::Principal(name.clone())),
+            None => Self {
+                total: Arc::clone(&self.total),
+                share: None,
+                unit: PhantomData,
+            },
         }
     }
 
     /// Like [`of`](Self::of), but all callers without a principal have one share together.
     pub(crate) fn share_of(&self, principal: Option<&PrincipalName>) -> Self {
+        match principal {
+            Some(name) => self.owned_by(ShareOwner::Principal(name.clone())),
+            None => self.owned_by(ShareOwner::Unidentified),
+        }
+    }
+
+    /// Returns a queue's share of the budget, which follows the same rule as a principal's.
+    #[must_use]
+    pub fn of_queue(&self, queue: &QueueName) -> Self {
+        self.owned_by(ShareOwner::Queue(queue.clone()))
+    }
+
+    /// Returns the share of the senders in a network, which follows the same rule as a principal's.
+    #[must_use]
+    pub fn of_network(&self, network: IpAddr) -> Self {
+        self.owned_by(ShareOwner::Network(network))
+    }
+
+    fn owned_by(&self, owner: ShareOwner) -> Self {
         Self {
             total: Arc::clone(&self.total),
-            share: Some(self.total.principals.lock().get(principal.cloned())),
+            share: Some(self.total.shares.lock().get(owner)),
             unit: PhantomData,
         }
     }
@@ -188,7 +219,10 @@ impl<U> Budget<U> {
     }
 
     pub fn principal(&self) -> Option<&PrincipalName> {
-        self.share.as_ref()?.name.as_ref()
+        match &self.share.as_ref()?.owner {
+            ShareOwner::Principal(name) => Some(name),
+            ShareOwner::Unidentified | ShareOwner::Queue(_) | ShareOwner::Network(_) => None,
+        }
     }
 
     pub fn limit(&self) -> u64 {
@@ -445,10 +479,11 @@ mod tests {
             let name = format!("p{number}").parse().unwrap();
             drop(budget.of(Some(&name)).begin());
         }
-        let principals = budget.total.principals.lock();
-        assert!(principals.by_name.len() <= MIN_SWEEP_SIZE);
-        assert!(principals.by_name.contains_key(&"active".parse().ok()));
-        drop((principals, active));
+        let shares = budget.total.shares.lock();
+        assert!(shares.by_owner.len() <= MIN_SWEEP_SIZE);
+        let owner = ShareOwner::Principal("active".parse().unwrap());
+        assert!(shares.by_owner.contains_key(&owner));
+        drop((shares, active));
     }
 
     #[test]

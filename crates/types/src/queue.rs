@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DeliveryLimits, GroupId, InvalidTopic, IsolationLevel, Offsets, PushSpec, RetryPolicy,
-    Timestamp, TopicName,
+    DeliveryLimits, GroupId, IsolationLevel, Offsets, PushSpec, RetryPolicy, Timestamp, TopicName,
 };
 
 /// Where a new queue starts in topics that already have records.
@@ -102,13 +101,5 @@ impl QueueSpec {
             dead_letter_topic,
             push: None,
         }
-    }
-
-    /// Returns the dead-letter topic of a queue that names none.
-    ///
-    /// # Errors
-    /// If the name of the queue cannot be part of the name of a topic.
-    pub fn default_dead_letter_topic(queue: &GroupId) -> Result<TopicName, InvalidTopic> {
-        format!("{queue}.dead-letters").parse()
     }
 }

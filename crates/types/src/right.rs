@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{GroupId, TopicName};
+use crate::{GroupId, QueueName, TopicName};
 
 /// A permission that a request needs and that a role can grant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -15,9 +15,9 @@ pub enum Right {
     Group(GroupId),
     /// To use the admin port.
     Admin(AdminRight),
-    ViewQueue(GroupId),
+    ViewQueue(QueueName),
     /// To create, change and delete a queue. It includes [`ViewQueue`](Self::ViewQueue).
-    ManageQueue(GroupId),
+    ManageQueue(QueueName),
     /// To look up the schemas of a subject.
     ViewSchema(String),
     /// To register schemas under a subject. It includes [`ViewSchema`](Self::ViewSchema).
@@ -25,7 +25,7 @@ pub enum Right {
     /// To create and delete a topic.
     ManageTopic(TopicName),
     /// To let the nodes send the messages of a queue to a URL.
-    PushQueue(GroupId),
+    PushQueue(QueueName),
 }
 
 /// The right of a principal at the admin port. Each right includes the ones before it.

@@ -13,8 +13,8 @@ use sluice_admission::webhook::read_secrets;
 use sluice_api::check_ingest_query;
 use sluice_runtime::telemetry;
 use sluice_types::{
-    AdminRight, Clock, GroupId, Principal, PrincipalName, Right, RoleName, SystemClock, Timestamp,
-    TopicName,
+    AdminRight, Clock, GroupId, Principal, PrincipalName, QueueName, Right, RoleName, SystemClock,
+    Timestamp, TopicName,
 };
 use toml::Value;
 
@@ -243,13 +243,17 @@ fn parse_right(kind: &str, name: &str) -> Result<Right, String> {
         Ok(group) => Ok(group),
         Err(error) => Err(format!("the group {name} {error}")),
     };
+    let queue = || match name.parse::<QueueName>() {
+        Ok(queue) => Ok(queue),
+        Err(error) => Err(format!("the queue {name} {error}")),
+    };
     match kind {
         "read" => topic().map(Right::Read),
         "write" => topic().map(Right::Write),
         "groups" => group().map(Right::Group),
-        "view_queues" => group().map(Right::ViewQueue),
-        "manage_queues" => group().map(Right::ManageQueue),
-        "push_queues" => group().map(Right::PushQueue),
+        "view_queues" => queue().map(Right::ViewQueue),
+        "manage_queues" => queue().map(Right::ManageQueue),
+        "push_queues" => queue().map(Right::PushQueue),
         "view_schemas" => Ok(Right::ViewSchema(name.to_owned())),
         "register_schemas" => Ok(Right::RegisterSchema(name.to_owned())),
         "manage_topics" => topic().map(Right::ManageTopic),

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use sluice_cluster::kafka_check::{self, Report, Resources};
-use sluice_cluster::queues::parse_queue_name;
 use sluice_config::{Config, Flags};
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{GroupId, QueueName, TopicName};
 
 use super::exit_status::{EXIT_MISSING, EXIT_SUCCESS, EXIT_UNAVAILABLE};
 use super::table::Table;
@@ -34,8 +33,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME")]
     group: Vec<GroupId>,
     /// A queue that workers will use; can be repeated
-    #[arg(long, value_name = "NAME", value_parser = parse_queue_name)]
-    queue: Vec<GroupId>,
+    #[arg(long, value_name = "NAME")]
+    queue: Vec<QueueName>,
 }
 
 impl Args {

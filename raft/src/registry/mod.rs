@@ -35,7 +35,7 @@ mod tombstones;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sluice_types::{Claim, ConsumerId, GroupId, NodeId, NodeName, PrincipalName, Timestamp};
+use sluice_types::{Claim, ConsumerId, NodeId, NodeName, PrincipalName, QueueName, Timestamp};
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
 pub use node::Node;
@@ -308,17 +308,17 @@ impl Registry {
     }
 
     /// Returns the entry for a queue name, even if no such queue exists.
-    pub fn queue(&self, name: &GroupId) -> QueueEntry {
+    pub fn queue(&self, name: &QueueName) -> QueueEntry {
         self.queues.get(name)
     }
 
     /// Returns all queues, sorted by name, including those being deleted.
-    pub fn queues(&self) -> impl Iterator<Item = (&GroupId, QueueEntry)> {
+    pub fn queues(&self) -> impl Iterator<Item = (&QueueName, QueueEntry)> {
         self.queues.iter()
     }
 
     /// Returns the owner of a queue; `None` if there is no such queue, or no node can run it.
-    pub fn queue_owner(&self, name: &GroupId) -> Option<&Node> {
+    pub fn queue_owner(&self, name: &QueueName) -> Option<&Node> {
         self.queues.owner(name, &self.nodes)
     }
 
@@ -326,7 +326,7 @@ impl Registry {
     pub(crate) fn queues_on(
         &self,
         node: &NodeName,
-    ) -> impl Iterator<Item = (&GroupId, &QueuePlacement)> {
+    ) -> impl Iterator<Item = (&QueueName, &QueuePlacement)> {
         self.queues.placed_on(node)
     }
 

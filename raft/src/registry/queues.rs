@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sluice_types::{GroupId, NodeName, PrincipalName, QueueSpec, Timestamp};
+use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec, Timestamp};
 
 use super::node::Node;
 use super::nodes::NodeTable;
@@ -71,7 +71,7 @@ pub(super) enum QueueOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportedQueue {
-    pub name: GroupId,
+    pub name: QueueName,
     pub creator: Option<PrincipalName>,
     pub spec: Arc<QueueSpec>,
 }
@@ -80,7 +80,7 @@ pub struct ExportedQueue {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct QueueTable {
     /// The queues by name, without those that are [`QueueStatus::Missing`].
-    by_name: BTreeMap<GroupId, QueueEntry>,
+    by_name: BTreeMap<QueueName, QueueEntry>,
     /// The revision of all names without a queue. It is that of the last change of any removed
     /// queue, so a late command never matches a later queue with the same name.
     missing_revision: QueueRevision,
@@ -91,7 +91,7 @@ pub(super) struct QueueTable {
 
 impl QueueTable {
     /// Returns the entry under a queue name, even if there is no queue.
-    pub(super) fn get(&self, name: &GroupId) -> QueueEntry {
+    pub(super) fn get(&self, name: &QueueName) -> QueueEntry {
         self.by_name.get(name).cloned().unwrap_or(QueueEntry {
             revision: self.missing_revision,
             status: QueueStatus::Missing,
@@ -101,7 +101,7 @@ impl QueueTable {
     }
 
     /// Returns all queues, sorted by name, including those being deleted.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&GroupId, QueueEntry)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&QueueName, QueueEntry)> {
         self.by_name
             .iter()
             .map(|(name, queue)| (name, queue.clone()))
@@ -135,7 +135,7 @@ impl QueueTable {
     /// Creates a queue or replaces its configuration, unless it has changed since `revision`.
     pub(super) fn put(
         &mut self,
-        name: GroupId,
+        name: QueueName,
         revision: QueueRevision,
         spec: Arc<QueueSpec>,
         principal: Option<PrincipalName>,
@@ -168,7 +168,7 @@ impl QueueTable {
     }
 
     /// Marks a queue as being deleted, unless it has changed since `revision`.
-    pub(super) fn delete(&mut self, name: GroupId, revision: QueueRevision) -> QueueOutcome {
+    pub(super) fn delete(&mut self, name: QueueName, revision: QueueRevision) -> QueueOutcome {
         let known = self.get(&name);
         match known.status {
             QueueStatus::Deleting(_) => QueueOutcome::Changed(known),
@@ -185,7 +185,7 @@ impl QueueTable {
     }
 
     /// Removes a queue that is being deleted, unless it has changed since `revision`.
-    pub(super) fn remove(&mut self, name: &GroupId, revision: QueueRevision) -> QueueOutcome {
+    pub(super) fn remove(&mut self, name: &QueueName, revision: QueueRevision) -> QueueOutcome {
         let known = self.get(name);
         match known.status {
             QueueStatus::Missing => QueueOutcome::Changed(known),
@@ -199,7 +199,7 @@ impl QueueTable {
     }
 
     /// Returns the owner of a queue, unless no node can run it.
-    pub(super) fn owner<'a>(&self, name: &GroupId, nodes: &'a NodeTable) -> Option<&'a Node> {
+    pub(super) fn owner<'a>(&self, name: &QueueName, nodes: &'a NodeTable) -> Option<&'a Node> {
         let placement = self.by_name.get(name)?.placement.as_ref()?;
         nodes
             .get(&placement.node)
@@ -209,7 +209,7 @@ impl QueueTable {
     pub(super) fn placed_on(
         &self,
         node: &NodeName,
-    ) -> impl Iterator<Item = (&GroupId, &QueuePlacement)> {
+    ) -> impl Iterator<Item = (&QueueName, &QueuePlacement)> {
         self.by_name
             .iter()
             .filter_map(|(name, entry)| Some((name, entry.placement.as_ref()?)))
@@ -219,7 +219,7 @@ impl QueueTable {
     /// Moves a queue, unless it has moved since the placement `replaces`.
     pub(super) fn move_to(
         &mut self,
-        name: &GroupId,
+        name: &QueueName,
         replaces: PlacementNumber,
         node: NodeName,
         is_pinned: bool,
@@ -298,7 +298,7 @@ impl QueueTable {
     }
 
     /// Stores an entry under the revision after its own.
-    fn change(&mut self, name: GroupId, mut entry: QueueEntry) -> QueueOutcome {
+    fn change(&mut self, name: QueueName, mut entry: QueueEntry) -> QueueOutcome {
         entry.revision = entry.revision.next();
         self.by_name.insert(name, entry.clone());
         QueueOutcome::Changed(entry)

@@ -58,10 +58,11 @@ async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Resu
     }
     responses.extend(silent.into_iter().map(|node| (node, None)));
     let mut alerts = Alert::of_cluster(responses);
-    alerts.retain(|it| {
-        let [group, queue] = [&it.group_id, &it.queue].map(|id| id.as_ref().map(GroupId::as_str));
+    alerts.retain(|alert| {
+        let group = alert.group_id.as_ref().map(GroupId::as_str);
+        let queue = alert.queue.as_ref().map(QueueName::as_str);
         let is_of_group = is_selected(query.group_id.as_ref(), group.or(queue));
-        it.kind.hides_others() || (is_of_group && is_selected(query.queue.as_ref(), queue))
+        alert.kind.hides_others() || (is_of_group && is_selected(query.queue.as_ref(), queue))
     });
     let total = alerts.len();
     alerts.truncate(query.limit.get());
@@ -119,10 +120,11 @@ async fn backlog(
     Query(query): Query<BacklogQuery>,
 ) -> Result<Reply, Problem> {
     let monitor = &request.state().monitor;
-    let is_queue = |name: &GroupId| monitor.registry().queues().iter().any(|it| it.0 == *name);
     let backlog = match query.name {
-        Some(ApiGroupId(name)) if is_queue(&name) => Backlog::Queue(name),
-        Some(ApiGroupId(name)) => Backlog::Group(name),
+        Some(ApiGroupId(group)) => match monitor.registry().queue_of_group(&group) {
+            Some(queue) => Backlog::Queue(queue),
+            None => Backlog::Group(group),
+        },
         None => Backlog::AllGroups,
     };
     let (responses, _) = ask_all(request, &backlog, samples).await;

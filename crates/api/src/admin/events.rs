@@ -60,7 +60,7 @@ impl EventQuery {
             && is_selected(self.group_id.as_ref(), group.map(|id| id.as_str()))
             && is_selected(
                 self.queue.as_ref(),
-                event.queue.as_ref().map(GroupId::as_str),
+                event.queue.as_ref().map(QueueName::as_str),
             )
             && is_selected(self.node.as_ref(), Some(event.node.as_str()))
             && self.kind.as_ref().is_none_or(has_kind)

@@ -86,9 +86,8 @@ async fn native_groups(request: &RequestContext, search: &str, limit: usize) -> 
             group: Some(id),
             ..RequiredRights::default()
         };
-        let is_own = recent.contains_key(id)
-            || state.queues.lookup(id).is_some()
-            || request.is_reserved_group(id);
+        let is_own =
+            recent.contains_key(id) || state.queues.uses_group(id) || request.is_reserved_group(id);
         !is_own && id.as_str().contains(search) && request.caller().has_rights(&required)
     });
     NativeGroups {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_cluster::operations::Start;
-use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, default_dead_letter_topic};
+use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess};
 use sluice_types::{MaxDeliveries, QueueGroup, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
 
 use super::description::{QueueDescription, describe_queue};
@@ -164,10 +164,10 @@ choice! {
 
 pub(super) fn parse(
     body: Option<Value>,
-    queue: &GroupId,
+    queue: &QueueName,
     errors: FieldErrors,
 ) -> Result<QueueSpec, Problem> {
-    let default_topic = default_dead_letter_topic(queue)?;
+    let default_topic = queue.default_dead_letter_topic();
     let mut fields = Fields::<QueueConfiguration>::from_body(body, errors);
     let dead_letter_topic = fields
         .get("dead_letter_topic")
@@ -266,7 +266,7 @@ impl Input for ConfigureQueue {
         let pushed = self.spec.push.as_ref().map(|_| &self.queue.name);
         RequiredRights {
             write: vec![&self.spec.dead_letter_topic],
-            group: pushed,
+            group: pushed.map(QueueName::group),
             push_queue: pushed,
             ..self.queue.rights_with(&self.spec.topics)
         }
@@ -298,7 +298,7 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
 
 async fn wait_until_started(
     request: &RequestContext,
-    name: &GroupId,
+    name: &QueueName,
     known: &KnownQueue,
 ) -> Result<(), Problem> {
     let operations = request.state().operations();

@@ -317,7 +317,7 @@ async fn describe(
 /// Returns the description of a queue with this configuration. Asks its owner.
 pub(super) async fn describe_queue(
     request: &RequestContext,
-    name: &GroupId,
+    name: &QueueName,
     known: &KnownQueue,
 ) -> Result<Reply, Problem> {
     let state = request.state();
@@ -339,7 +339,7 @@ pub(super) async fn describe_queue(
 /// Describes a queue as the caller may see it. `status` is `None` if its owner has not responded.
 pub(crate) fn queue_description(
     request: &RequestContext,
-    name: &GroupId,
+    name: &QueueName,
     spec: &QueueSpec,
     status: Option<QueueStatus>,
     push: Option<PushDescription>,

@@ -337,7 +337,7 @@ fn check_one_for_each_receipt<T: RequestType>(fields: &mut Fields<T>, name: &str
 pub(super) fn parse_receipts<T: RequestType>(
     fields: &mut Fields<T>,
     name: &str,
-    queue: &GroupId,
+    queue: &QueueName,
 ) -> Vec<Receipt> {
     let items = fields.value(name).and_then(Value::as_array);
     let items = items
@@ -359,7 +359,7 @@ pub(super) fn parse_receipts<T: RequestType>(
 
 pub(super) fn parse<Body: RequestType + Into<Actions>>(
     body: Option<Value>,
-    queue: &GroupId,
+    queue: &QueueName,
     errors: FieldErrors,
 ) -> Result<(Vec<Receipt>, Actions), Problem> {
     let mut fields = Fields::<Body>::from_body(body, errors);

@@ -50,9 +50,7 @@ use std::collections::BTreeSet;
 
 use sluice_cluster::ClockQuery;
 use sluice_cluster::operations::{self as commands, QueueCommand};
-use sluice_cluster::queues::{
-    CapacityQuery, KnownQueue, QueueAccess, StatusQuery, parse_queue_name,
-};
+use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_http::input::NoFields;
 use sluice_http::routing::queue_route;
 use sluice_monitor::EventKind;
@@ -198,10 +196,10 @@ const INSPECT_ERRORS: &[Code] = &[
     pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$",
     example = "thumbnails"
 )]
-pub struct ApiQueueName(pub GroupId);
+pub struct ApiQueueName(pub QueueName);
 
 /// The name in the path, for a request that needs only a right for the admin port.
-struct AnyQueue(GroupId);
+struct AnyQueue(QueueName);
 
 impl Input for AnyQueue {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -214,15 +212,15 @@ impl Input for AnyQueue {
     }
 }
 
-fn queue_in_path(request: &RequestContext) -> Result<GroupId, Problem> {
-    let name = parse_queue_name(request.path_param("queue"));
-    name.map_err(|message| invalid_field("queue", message))
+fn queue_in_path(request: &RequestContext) -> Result<QueueName, Problem> {
+    let name = request.path_param("queue").parse::<QueueName>();
+    name.map_err(|error| invalid_field("queue", error.to_string()))
 }
 
 /// The queue in the path of a request.
 #[derive(Serialize, Deserialize)]
 struct RequestedQueue {
-    name: GroupId,
+    name: QueueName,
     access: QueueAccess,
     /// The queue as this node knows it when the request arrives.
     #[serde(skip)]
@@ -255,7 +253,7 @@ impl RequestedQueue {
     }
 
     fn named(
-        name: GroupId,
+        name: QueueName,
         request: &RequestContext,
         access: QueueAccess,
     ) -> Result<Self, Problem> {

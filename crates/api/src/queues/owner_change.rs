@@ -35,7 +35,7 @@ struct MoveQueueRequest {
 }
 
 struct MoveInput {
-    queue: GroupId,
+    queue: QueueName,
     node: NodeName,
 }
 

@@ -220,7 +220,7 @@ pub struct PushFailure {
 impl PushDescription {
     /// `nodes` are the responses to [`ask_pushers`]. Returns `None` if the queue has no push.
     pub(crate) fn new(
-        queue: &GroupId,
+        queue: &QueueName,
         spec: &QueueSpec,
         nodes: &[(NodeName, Option<PushStatuses>)],
         may_read: bool,
@@ -278,7 +278,7 @@ pub(super) fn node_pushers(state: &AppState, query: &PushQuery) -> PushStatuses 
 /// Asks all nodes about their pusher for this queue, or about all.
 pub(crate) async fn ask_pushers(
     request: &RequestContext,
-    queue: Option<&GroupId>,
+    queue: Option<&QueueName>,
     step: RequestStep,
 ) -> Vec<(NodeName, Option<PushStatuses>)> {
     let nodes = request.state().queues.nodes();

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::io::Write;
 use std::time::Duration;
 
-use sluice_cluster::ownership::{self, SessionLeft};
+use sluice_cluster::ownership;
 use sluice_cluster::queues::{
     self, LocateError, QueueAccess, QueueLocation, QueueResponse, QueueTemplate, Receive,
-    configure_rights, default_dead_letter_topic,
+    configure_rights,
 };
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
@@ -143,13 +143,13 @@ pub(super) struct ReceiveParameters {
 /// `is_new` says whether the request would create the queue.
 pub(super) fn parse(
     body: Option<Value>,
-    queue: &GroupId,
+    queue: &QueueName,
     is_new: bool,
     errors: FieldErrors,
 ) -> Result<ReceiveParameters, Problem> {
     let mut fields = Fields::<ReceiveRequest>::from_body(body, errors);
     if is_new {
-        check_dead_letter_topic(&mut fields, &default_dead_letter_topic(queue)?);
+        check_dead_letter_topic(&mut fields, &queue.default_dead_letter_topic());
     }
     let receipts = parse_receipts(&mut fields, "ack", queue);
     let body = fields.parse()?;
@@ -266,7 +266,7 @@ impl ReceiveInput {
             request.check_rights(&configure_rights(
                 name,
                 topics,
-                &default_dead_letter_topic(name)?,
+                &name.default_dead_letter_topic(),
             ))?;
         }
         Ok(queues
@@ -386,7 +386,7 @@ async fn receive(
             write_reply(request, input, receiving, response, ack_results.as_deref()).await
         }
         Err(queues::Error::Queue(sluice_queues::Error::Closed)) => {
-            return Err(HandlerError::SessionLeft(SessionLeft::Ended));
+            return Err(HandlerError::QueueClosed);
         }
         Err(error) => Err(error.into()),
     };

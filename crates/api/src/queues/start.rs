@@ -93,7 +93,7 @@ impl<'de> Deserialize<'de> for ApiQueueStart {
 /// Finds and checks the offsets at which a queue starts in the topics that are new to it.
 pub(super) async fn resolve(
     request: &RequestContext,
-    name: &GroupId,
+    name: &QueueName,
     spec: &mut QueueSpec,
     mode: PutMode,
 ) -> Result<(), Problem> {
@@ -140,8 +140,8 @@ pub(super) async fn resolve(
             group: Some(group),
             ..RequiredRights::default()
         })?;
-        let is_own_recovery = group == name && mode == PutMode::Recover;
-        if request.state().queues.lookup(group).is_some() && !is_own_recovery {
+        let is_own_recovery = group == name.group() && mode == PutMode::Recover;
+        if request.state().queues.uses_group(group) && !is_own_recovery {
             let message = format!(
                 "must be a consumer group, but {group} is a queue, whose offsets do not say which of the later messages are finished: choose another start for the new topics"
             );
@@ -162,7 +162,7 @@ pub(super) async fn resolve(
         let message = format!("must only have the queue's topics, not {topic}");
         return Err(invalid_field("start", message));
     }
-    if matches!(point, StartPoint::Group(group) if group == name) {
+    if matches!(point, StartPoint::Group(group) if group == name.group()) {
         spec.group = QueueGroup::TakenOver;
     }
     Ok(())

@@ -11,14 +11,14 @@ use sluice_http::error::Problem;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
 use sluice_http::input::{FieldErrors, RequestType};
 use sluice_queues::{Action, Receipt};
-use sluice_types::{Format, GroupId, QueueSpec};
+use sluice_types::{Format, QueueName, QueueSpec};
 
 use super::finish::{self, ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
 use super::receive::{self, ReceiveParameters};
 use super::{API, configuration};
 use crate::tests::example_of;
 
-fn jobs() -> GroupId {
+fn jobs() -> QueueName {
     "jobs".parse().unwrap()
 }
 

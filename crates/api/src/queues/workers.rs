@@ -37,7 +37,7 @@ pub struct WorkerList {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct WorkersQuery(GroupId);
+pub(super) struct WorkersQuery(QueueName);
 
 impl PeerCall for WorkersQuery {
     const PATH: &'static str = "/calls/workers";
@@ -64,7 +64,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
 /// A guard that counts a request as waiting for messages until this is dropped.
 pub(super) struct Receiving<'a> {
     state: &'a AppState,
-    queue: &'a GroupId,
+    queue: &'a QueueName,
     worker: WorkerId,
     received: usize,
 }
@@ -72,7 +72,7 @@ pub(super) struct Receiving<'a> {
 impl<'a> Receiving<'a> {
     pub(super) fn begin(
         request: &'a RequestContext,
-        queue: &'a GroupId,
+        queue: &'a QueueName,
         name: Option<&str>,
     ) -> Self {
         let receiving = Self {

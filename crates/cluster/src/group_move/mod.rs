@@ -155,7 +155,7 @@ impl<P: Peers> GroupMover<'_, P> {
         };
         let caught_up = self.registry.catch_up().await;
         caught_up.map_err(|_| CallError::from(ownership::Error::NoQuorum))?;
-        if self.operations.queues.lookup(self.group).is_some() {
+        if self.operations.queues.uses_group(self.group) {
             let detail = "This is the group of a queue, which only shows its progress there. To deliver records again, start a replay of the queue. To skip a message, cancel it.";
             return Err(E::group_has_members(detail.to_owned()));
         }

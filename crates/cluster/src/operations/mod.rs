@@ -35,7 +35,7 @@ pub use queue_repair::{
     Cancel, CancelSelected, CountDeadLetters, FindMessages, Intervene, ListDeadLetters,
     ListRemovedTopics, ListReplays, PreviewReplay, StartReplay, StopReplay, TakeDeadLetters,
 };
-pub use routing::{Applied, Effect, RoutedOperation, route};
+pub use routing::{Applied, Effect, RoutedOperation, TargetGone, route};
 pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
 

@@ -13,7 +13,7 @@ use sluice_types::ConsumerId;
 
 use super::{
     AckOnDelivery, Attempt, Call, CallError, Effect, Operations, PeerCall, PeerError, PeerResponse,
-    Peers, Returned, RoutedOperation, TimeLimit, route,
+    Peers, Returned, RoutedOperation, TargetGone, TimeLimit, route,
 };
 use crate::ownership::{Error, LocalSession, RoutedRequest, SessionLeft};
 
@@ -189,12 +189,12 @@ impl<P: Peers, O: PollOptions> RoutedOperation for Polling<'_, '_, P, O> {
         finding.await
     }
 
-    async fn run(&self, session: &LocalSession) -> Result<Self::Output, SessionLeft> {
+    async fn run(&self, session: &LocalSession) -> Result<Self::Output, TargetGone> {
         let polled = self.poll_here(session).await;
         if let Err(CallError::Session(Error::Session(error))) = &polled
             && let Some(how) = SessionLeft::from_error(error)
         {
-            return Err(how);
+            return Err(TargetGone::SessionLeft(how));
         }
         Ok(polled.map(Some))
     }

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use sluice_queues::{Action, Error as QueueError, Outcome, Queue, QueueStatus, Receipt};
 use sluice_raft::QueueRevision;
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{QueueName, TopicName};
 use tokio::time::{sleep, timeout_at};
 
 use super::{
     Attempt, Call, CallError, Effect, Operations, PeerCall, PeerError, PeerResponse, Peers,
-    RoutedOperation, route,
+    RoutedOperation, TargetGone, route,
 };
-use crate::ownership::{Error, RoutedRequest, SessionLeft};
+use crate::ownership::{Error, RoutedRequest};
 use crate::queues::{self, ClusterQueues, KnownQueue, LocateError, QueueLocation, StatusQuery};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ pub trait QueueCommand: Serialize + DeserializeOwned + Sync {
 /// A command with its queue.
 #[derive(Serialize, Deserialize)]
 pub struct AtOwner<C> {
-    queue: GroupId,
+    queue: QueueName,
     /// The owner must know at least this revision.
     revision: QueueRevision,
     /// The topics for which the rights of the caller were checked.
@@ -212,7 +212,7 @@ impl<P: Peers> Operations<'_, P> {
     pub async fn at_owner<C: QueueCommand>(
         &self,
         call: Call<'_>,
-        (queue, known): (&GroupId, &KnownQueue),
+        (queue, known): (&QueueName, &KnownQueue),
         command: C,
     ) -> Result<C::Output, CallError> {
         let queue = queue.clone();
@@ -255,7 +255,7 @@ impl<P: Peers> Operations<'_, P> {
     }
 
     /// Applies an action to messages, and returns an outcome for each. The caller may work on the queue.
-    pub async fn finish(&self, call: Call<'_>, name: &GroupId, finish: Finish) -> Vec<Outcome> {
+    pub async fn finish(&self, call: Call<'_>, name: &QueueName, finish: Finish) -> Vec<Outcome> {
         let count = finish.0.len();
         let actions = finish.1.clone();
         let queue = name.clone();
@@ -284,7 +284,7 @@ impl<P: Peers> Operations<'_, P> {
     pub async fn describe(
         &self,
         call: Call<'_>,
-        queue: (&GroupId, &KnownQueue),
+        queue: (&QueueName, &KnownQueue),
     ) -> Option<QueueStatus> {
         match self.at_owner(call, queue, Describe).await {
             Ok(status) => Some(self.queues.without_short_stall(status)),
@@ -293,7 +293,7 @@ impl<P: Peers> Operations<'_, P> {
     }
 
     /// Returns the status of a queue whose owner knows why it does not work.
-    async fn status_with_error(&self, name: &GroupId) -> Option<QueueStatus> {
+    async fn status_with_error(&self, name: &QueueName) -> Option<QueueStatus> {
         let query = StatusQuery(Some(name.clone()));
         let owner = self.queues.owner(name)?;
         let mut statuses = if self.queues.owns(name) {
@@ -317,7 +317,7 @@ impl ClusterQueues {
     /// deadline has passed.
     pub async fn finish_own(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         finish: Finish,
         peers: &impl Peers,
         deadline: Deadline,
@@ -374,7 +374,7 @@ impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
         }
     }
 
-    async fn run(&self, queue: &Self::Target) -> Result<Self::Output, SessionLeft> {
+    async fn run(&self, queue: &Self::Target) -> Result<Self::Output, TargetGone> {
         let command = &self.at.command;
         let deadline = self.call.times.work_deadline;
         let queue = match queue {
@@ -384,7 +384,7 @@ impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
         Ok(
             match timeout_at(deadline.instant(), self.at.run(queue, deadline)).await {
                 Ok(Err(QueueError::Closed)) if command.effect() != Effect::WriteOnce => {
-                    return Err(SessionLeft::Ended);
+                    return Err(TargetGone::QueueClosed);
                 }
                 Ok(Err(QueueError::Closed)) => Err(CallError::OutcomeUnknown),
                 Ok(result) => result.map_err(|error| queues::Error::from(error).into()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_queues::{Error, HandoverState, Queue};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, QueueGroup, QueueSpec};
+use sluice_types::{QueueGroup, QueueName, QueueSpec};
 use tokio::time::Instant;
 
 use super::{Call, CallError, Effect, Operations, Peers, QueueCommand};
@@ -62,7 +62,7 @@ impl<P: Peers> Operations<'_, P> {
     pub async fn hand_queue_over<'a>(
         &self,
         new_call: impl Fn() -> Call<'a>,
-        name: &GroupId,
+        name: &QueueName,
         known: &KnownQueue,
     ) -> Result<Option<HandoverState>, CallError> {
         let state = self.at_owner(new_call(), (name, known), FinishGaps).await?;

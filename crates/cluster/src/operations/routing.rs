@@ -105,6 +105,15 @@ impl Applied {
     }
 }
 
+/// The reason why a target that was found on this node did not serve an operation, and must be
+/// found again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetGone {
+    SessionLeft(SessionLeft),
+    /// The queue has stopped running here. It may be opened again, on this node or another.
+    QueueClosed,
+}
+
 /// The steps of an operation that only one node can serve.
 pub trait RoutedOperation {
     /// What the operation needs on the serving node, for example the running session.
@@ -123,7 +132,7 @@ pub trait RoutedOperation {
     async fn find_target(&mut self) -> Result<Self::Target, Error>;
 
     /// Serves the operation on this node.
-    async fn run(&self, target: &Self::Target) -> Result<Self::Output, SessionLeft>;
+    async fn run(&self, target: &Self::Target) -> Result<Self::Output, TargetGone>;
 
     /// Returns whether a result of this node can be used. It cannot if another node owns the
     /// session by now.
@@ -177,8 +186,8 @@ pub async fn route<O: RoutedOperation>(
                 return Ok(output);
             }
             Ok(_) if routed.is_forwarded() => return Err(Error::Misdirected { epoch: None }.into()),
-            Ok(_) => {}
-            Err(how) => routed.session_left(how),
+            Ok(_) | Err(TargetGone::QueueClosed) => {}
+            Err(TargetGone::SessionLeft(how)) => routed.session_left(how),
         }
     }
 }

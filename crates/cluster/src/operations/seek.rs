@@ -8,7 +8,7 @@ use sluice_types::{AdminRight, ConsumerId, GroupId, Offset, Offsets, PartitionMa
 
 use super::{
     Attempt, Call, CallError, Effect, Operations, PeerCall, PeerError, PeerResponse, Peers,
-    RoutedOperation, route,
+    RoutedOperation, TargetGone, route,
 };
 use crate::ownership::{Error, LocalSession, RoutedRequest, SessionChange, SessionLeft};
 
@@ -116,10 +116,12 @@ impl<P: Peers> RoutedOperation for Seeking<'_, P> {
         finding.await
     }
 
-    async fn run(&self, session: &LocalSession) -> Result<Self::Output, SessionLeft> {
+    async fn run(&self, session: &LocalSession) -> Result<Self::Output, TargetGone> {
         match self.seek_here(session).await {
             Ok(moved) => Ok(Ok(moved)),
-            Err(SessionError::HandoverInProgress) => Err(SessionLeft::Moving),
+            Err(SessionError::HandoverInProgress) => {
+                Err(TargetGone::SessionLeft(SessionLeft::Moving))
+            }
             // The registry may have got the seek before the session has ended here.
             Err(SessionError::NotOnThisNode) => Ok(Err(CallError::OutcomeUnknown)),
             Err(error) => Ok(Err(error.into())),

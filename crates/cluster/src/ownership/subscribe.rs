@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sluice_access_rules::SessionAccessError;
 use sluice_actors::{ReadySession, ResumeFrom, SessionError};
-use sluice_raft::{Command, CommandOutcome, NewSession, QueueStatus, SessionView};
+use sluice_raft::{Command, CommandOutcome, NewSession, SessionView};
 use sluice_runtime::{Admission, Deadline};
 use sluice_types::{Claim, ConsumerId, CreationStamp, KnownTopics, SessionSpec, TopicName};
 use tokio::sync::{oneshot, watch};
@@ -275,10 +275,8 @@ impl<H: SessionHost> SubscribeCall<H> {
 
     async fn describe_topics(&self) -> Result<KnownTopics, Error> {
         // The queue would overwrite the group's offsets.
-        if matches!(
-            self.core.registry.queue(&self.spec.group_id).status,
-            QueueStatus::Active(_)
-        ) {
+        let group = &self.spec.group_id;
+        if self.core.registry.queue_of_group(group).is_some() {
             return Err(sluice_kafka::Error::InconsistentProtocol.into());
         }
         let topics = &self.spec.topics;

@@ -14,7 +14,7 @@ use sluice_queues::{
 };
 use sluice_raft::{Node, QueueRevision, RegistryHandle};
 use sluice_runtime::{Budget, Count, Deadline, HeldBytes, ResponseBudget, register_scraped};
-use sluice_types::{Epoch, GroupId, KafkaUserName, Limit, NodeName, QueueSpec};
+use sluice_types::{Epoch, GroupId, KafkaUserName, Limit, NodeName, QueueName, QueueSpec};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -51,7 +51,7 @@ pub(super) struct Inner {
     response_budgets: [ResponseBudget; 2],
     pub deletions: Mutex<RunningDeletions>,
     /// When Kafka has last confirmed that a user may work on a queue with this revision.
-    pub authorized: Mutex<HashMap<(KafkaUserName, GroupId, QueueRevision), Instant>>,
+    pub authorized: Mutex<HashMap<(KafkaUserName, QueueName, QueueRevision), Instant>>,
 }
 
 /// The configuration and the revision of a queue, as the registry has them.
@@ -126,7 +126,7 @@ impl ClusterQueues {
     }
 
     /// Returns the connection of a queue to Kafka. The node must have joined its cluster.
-    pub(super) fn storage(&self, name: &GroupId) -> KafkaStorage {
+    pub(super) fn storage(&self, name: &QueueName) -> KafkaStorage {
         let registry_id = match self.0.registry.cluster_id() {
             Some(id) => id.to_string(),
             // The registry of a node without a volume ends with its process.
@@ -140,11 +140,11 @@ impl ClusterQueues {
     }
 
     /// Returns the owner of a queue, according to the local copy of the registry.
-    pub fn owner(&self, name: &GroupId) -> Option<Node> {
+    pub fn owner(&self, name: &QueueName) -> Option<Node> {
         self.0.registry.queue_owner(name)
     }
 
-    pub fn owner_name(&self, name: &GroupId) -> Option<NodeName> {
+    pub fn owner_name(&self, name: &QueueName) -> Option<NodeName> {
         Some(self.owner(name)?.id.name)
     }
 
@@ -158,7 +158,7 @@ impl ClusterQueues {
     }
 
     /// Returns a queue from the local copy of the registry.
-    pub fn lookup(&self, name: &GroupId) -> Option<KnownQueue> {
+    pub fn lookup(&self, name: &QueueName) -> Option<KnownQueue> {
         let entry = self.0.registry.queue(name);
         match entry.status {
             sluice_raft::QueueStatus::Active(spec) => Some(KnownQueue {
@@ -169,11 +169,16 @@ impl ClusterQueues {
         }
     }
 
+    /// Returns whether a queue in the local copy of the registry uses this Kafka group.
+    pub fn uses_group(&self, group: &GroupId) -> bool {
+        self.0.registry.queue_of_group(group).is_some()
+    }
+
     /// Returns a queue after a linearizable read. It checks no rights.
     ///
     /// # Errors
     /// If no majority responds.
-    pub async fn lookup_latest(&self, name: &GroupId) -> Result<Option<KnownQueue>, Error> {
+    pub async fn lookup_latest(&self, name: &QueueName) -> Result<Option<KnownQueue>, Error> {
         self.0.registry.catch_up().await?;
         Ok(self.lookup(name))
     }
@@ -182,7 +187,7 @@ impl ClusterQueues {
     /// read.
     pub(crate) async fn lookup_from(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         least: QueueRevision,
     ) -> Result<Option<KnownQueue>, Error> {
         match self.lookup(name).filter(|it| it.revision >= least) {
@@ -195,7 +200,7 @@ impl ClusterQueues {
     ///
     /// # Errors
     /// If no majority responds.
-    pub async fn is_missing(&self, name: &GroupId) -> Result<bool, Error> {
+    pub async fn is_missing(&self, name: &QueueName) -> Result<bool, Error> {
         Ok(self
             .lookup_from(name, QueueRevision::default())
             .await?
@@ -210,7 +215,7 @@ impl ClusterQueues {
     /// [`Error::NoQuorum`], and the errors of Kafka.
     pub async fn find(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         access: QueueAccess,
         caller: &Caller,
         deadline: Deadline,
@@ -233,7 +238,7 @@ impl ClusterQueues {
     /// See [`LocateError`].
     pub async fn locate(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         deadline: Deadline,
         request: &RoutedRequest,
     ) -> Result<QueueLocation, LocateError> {
@@ -299,7 +304,7 @@ impl ClusterQueues {
     /// [`Error::AccessDenied`], and those of [`Queue::receive`].
     pub async fn receive(
         &self,
-        (name, queue): (&GroupId, &Queue),
+        (name, queue): (&QueueName, &Queue),
         caller: &Caller,
         receive: Receive,
         wait_until: Instant,
@@ -360,7 +365,7 @@ impl ResponseLimit for FreeResponseBytes {
 struct QueueWorker {
     rules: watch::Receiver<Option<Arc<Rules>>>,
     sender: IdentifiedSender,
-    queue: GroupId,
+    queue: QueueName,
 }
 
 impl WorkerRights for QueueWorker {

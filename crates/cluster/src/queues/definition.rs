@@ -9,31 +9,13 @@ use sluice_kafka::Error as KafkaError;
 use sluice_queues::QueueChange;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, QueueGroup, QueueOrder, QueueSpec, TopicName};
+use sluice_types::{QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 use tracing::Instrument;
 
 use super::cluster_queues::{ClusterQueues, KnownQueue};
 use super::{Error, QueueAccess};
-
-/// The longest name of a queue. The name of its dead-letter topic is longer, and has at most
-/// 249 characters.
-const MAX_QUEUE_NAME_LENGTH: usize = 200;
-
-/// Parses the name of a queue. It can be part of a URL path and of the name of a topic.
-///
-/// # Errors
-/// Returns the rule for queue names, as a text that follows the name.
-pub fn parse_queue_name(text: &str) -> Result<GroupId, String> {
-    let is_valid = text.len() <= MAX_QUEUE_NAME_LENGTH && text.parse::<TopicName>().is_ok();
-    let name = text.parse().ok().filter(|_| is_valid);
-    name.ok_or_else(|| {
-        format!(
-            "must have 1 to {MAX_QUEUE_NAME_LENGTH} characters of A-Z a-z 0-9 . _ -, and not be \".\" or \"..\""
-        )
-    })
-}
 
 /// What a change of a queue does if its delivery log is missing or belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,21 +42,6 @@ impl QueueTemplate {
     }
 }
 
-/// Returns `QUEUE.dead-letters`.
-///
-/// # Errors
-/// If that is not a valid topic name.
-pub fn default_dead_letter_topic(queue: &GroupId) -> Result<TopicName, Error> {
-    let topic = QueueSpec::default_dead_letter_topic(queue);
-    topic.map_err(|error: sluice_types::InvalidTopic| {
-        internal(format!("the dead-letter topic {error}"))
-    })
-}
-
-fn internal(cause: String) -> Error {
-    KafkaError::Internal(cause).into()
-}
-
 /// How long this node tries to delete a delivery log.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -82,7 +49,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The deletions that this node completes in the background: one task for each deleted queue.
-pub(super) type RunningDeletions = HashMap<(GroupId, QueueRevision), JoinHandle<()>>;
+pub(super) type RunningDeletions = HashMap<(QueueName, QueueRevision), JoinHandle<()>>;
 
 impl ClusterQueues {
     /// Checks that a queue fits the template, and that the caller may work on it. If it does not
@@ -93,7 +60,7 @@ impl ClusterQueues {
     /// linearizable read. [`Error::AccessDenied`], [`Error::NoQuorum`], and the errors of Kafka.
     pub async fn find_or_create(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         template: &QueueTemplate,
         caller: &Caller,
         deadline: Deadline,
@@ -113,7 +80,7 @@ impl ClusterQueues {
             let topics = template.topics.clone().ok_or(Error::NotFound)?;
             let spec = Arc::new(QueueSpec {
                 order: template.order.unwrap_or(QueueOrder::None),
-                ..QueueSpec::new(topics, default_dead_letter_topic(name)?)
+                ..QueueSpec::new(topics, name.default_dead_letter_topic())
             });
             self.authorize_configuration(name, &spec, caller, deadline)
                 .await?;
@@ -135,7 +102,7 @@ impl ClusterQueues {
     /// that the caller may create the queue with it.
     async fn stored_spec(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<Option<Arc<QueueSpec>>, Error> {
@@ -159,7 +126,7 @@ impl ClusterQueues {
     /// [`Error::TooManyQueues`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`], and the errors of Kafka.
     pub async fn put(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         spec: &Arc<QueueSpec>,
         mode: PutMode,
         caller: &Caller,
@@ -201,7 +168,7 @@ impl ClusterQueues {
     /// another change came first, or an earlier deletion has just been completed.
     async fn try_put(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         entry: QueueEntry,
         spec: &Arc<QueueSpec>,
         mode: PutMode,
@@ -248,7 +215,10 @@ impl ClusterQueues {
             CommandOutcome::QueueChanged(entry) => entry.revision,
             CommandOutcome::Stale => return Ok(None),
             CommandOutcome::QueueLimitReached => return Err(Error::TooManyQueues),
-            other => return Err(internal(format!("a queue was not changed: {other:?}"))),
+            other => {
+                let cause = format!("a queue was not changed: {other:?}");
+                return Err(KafkaError::Internal(cause).into());
+            }
         };
         // Only now, or the owner could fill an empty log from the previous start.
         if change.is_recovery
@@ -290,7 +260,7 @@ impl ClusterQueues {
     /// Those of [`find`](Self::find), and [`Error::OutcomeUnknown`].
     pub async fn set_paused(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         is_paused: bool,
         caller: &Caller,
         deadline: Deadline,
@@ -316,7 +286,7 @@ impl ClusterQueues {
     /// Changes a configuration in the registry only. Returns `None` if another change came first.
     pub(crate) async fn replace_spec(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         known: &KnownQueue,
         spec: Arc<QueueSpec>,
     ) -> Result<Option<KnownQueue>, Error> {
@@ -341,7 +311,7 @@ impl ClusterQueues {
     /// [`Error::OutcomeUnknown`], and the errors of Kafka if the caller has a Kafka user.
     pub async fn delete(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<(), Error> {
@@ -367,7 +337,7 @@ impl ClusterQueues {
     /// Deletes a queue. Returns false if another change came first.
     pub(crate) async fn delete_revision(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         revision: QueueRevision,
     ) -> Result<bool, Error> {
         let command = Command::DeleteQueue {
@@ -382,7 +352,7 @@ impl ClusterQueues {
     }
 
     /// Completes a deletion in the background, unless this node already does that.
-    fn complete_in_background(&self, name: &GroupId, revision: QueueRevision) {
+    fn complete_in_background(&self, name: &QueueName, revision: QueueRevision) {
         let this = self.clone();
         let name = name.clone();
         let mut running = self.0.deletions.lock();
@@ -404,7 +374,7 @@ impl ClusterQueues {
     /// Those of Kafka and of the registry. The deletion must be completed later then.
     async fn complete_deletion(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         revision: QueueRevision,
         deadline: Deadline,
     ) -> Result<(), Error> {

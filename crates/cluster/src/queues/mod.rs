@@ -19,7 +19,7 @@ mod owning;
 mod rights;
 
 pub use cluster_queues::{ClusterQueues, KnownQueue, QueueLocation, QueueResponse, Receive};
-pub use definition::{PutMode, QueueTemplate, default_dead_letter_topic, parse_queue_name};
+pub use definition::{PutMode, QueueTemplate};
 pub use error::{Error, LocateError};
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery};

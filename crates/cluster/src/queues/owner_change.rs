@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sluice_queues::StateMemory;
 use sluice_raft::{Command, CommandOutcome, Node, NodeState};
 use sluice_runtime::{Capacity, Headroom};
-use sluice_types::{GroupId, NodeName};
+use sluice_types::{NodeName, QueueName};
 use tokio::time::Instant;
 
 use super::{ClusterQueues, Error};
@@ -17,7 +17,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A query to a node about what it uses, and what it has available, for this queue.
 #[derive(Serialize, Deserialize)]
-pub struct CapacityQuery(GroupId);
+pub struct CapacityQuery(QueueName);
 
 impl PeerCall for CapacityQuery {
     const PATH: &'static str = "/calls/queue-capacity";
@@ -110,7 +110,7 @@ impl ClusterQueues {
     /// See [`MoveError`]. The queue may have moved only after [`Error::OutcomeUnknown`].
     pub async fn move_to(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         to: &NodeName,
         health: &NodeHealth,
         peers: &impl Peers,
@@ -137,7 +137,7 @@ impl ClusterQueues {
 
     async fn check_target(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         target: &Node,
         health: &NodeHealth,
         peers: &impl Peers,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus, RecoveryCause};
 use sluice_raft::QueueRevision;
 use sluice_runtime::Backoff;
-use sluice_types::{GroupId, QueueSpec};
+use sluice_types::{QueueName, QueueSpec};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -38,11 +38,11 @@ const SLOW_OPEN: Duration = Duration::from_secs(2);
 /// new topic one after the other.
 const MISSING_LOG_ATTEMPTS: u32 = 5;
 
-pub type QueueStatuses = BTreeMap<GroupId, QueueStatus>;
+pub type QueueStatuses = BTreeMap<QueueName, QueueStatus>;
 
 /// A query to a node about this queue if it owns it, or about all that it owns.
 #[derive(Serialize, Deserialize)]
-pub struct StatusQuery(pub Option<GroupId>);
+pub struct StatusQuery(pub Option<QueueName>);
 
 impl PeerCall for StatusQuery {
     const PATH: &'static str = "/calls/queues";
@@ -53,7 +53,7 @@ impl PeerCall for StatusQuery {
 /// The queues of this node.
 pub(super) struct Owned {
     /// Every request needs this lock, so no queue's own lock is taken while it is held.
-    slots: Mutex<HashMap<GroupId, Slot>>,
+    slots: Mutex<HashMap<QueueName, Slot>>,
     /// Sent when a queue has been opened or closed.
     pub(super) changes: watch::Sender<()>,
     pub(super) wants_check: Notify,
@@ -105,7 +105,7 @@ impl Owned {
         }
     }
 
-    fn set(&self, name: &GroupId, queue: Option<Result<RunningQueue, Error>>) {
+    fn set(&self, name: &QueueName, queue: Option<Result<RunningQueue, Error>>) {
         if let Some(slot) = self.slots.lock().get_mut(name) {
             slot.queue = queue;
         }
@@ -113,7 +113,7 @@ impl Owned {
     }
 
     /// Returns the queues that run, or why they could not be opened.
-    fn queues(&self, only: Option<&GroupId>) -> Vec<(GroupId, Result<Queue, Error>)> {
+    fn queues(&self, only: Option<&QueueName>) -> Vec<(QueueName, Result<Queue, Error>)> {
         let slots = self.slots.lock();
         let asked = slots
             .iter()
@@ -138,7 +138,7 @@ struct Opened {
 impl ClusterQueues {
     /// Returns a queue if it is open on this node, with its current configuration. The error says why
     /// it could not be opened.
-    pub fn local(&self, name: &GroupId) -> Option<Result<Queue, Error>> {
+    pub fn local(&self, name: &QueueName) -> Option<Result<Queue, Error>> {
         let slots = self.0.owned.slots.lock();
         let slot = slots.get(name).filter(|slot| slot.stop.is_some())?;
         let running = match slot.queue.clone()? {
@@ -151,7 +151,7 @@ impl ClusterQueues {
     }
 
     /// Returns whether this node owns a queue, according to its copy of the registry.
-    pub fn owns(&self, name: &GroupId) -> bool {
+    pub fn owns(&self, name: &QueueName) -> bool {
         let owner = self.owner(name);
         owner.is_some_and(|node| self.0.identity.is(&node.id))
     }
@@ -250,7 +250,7 @@ impl ClusterQueues {
     }
 
     /// Runs a queue until it must stop, and opens it again whenever it is fenced.
-    async fn own(self, name: GroupId, peers: impl Peers, stopped: oneshot::Receiver<()>) {
+    async fn own(self, name: QueueName, peers: impl Peers, stopped: oneshot::Receiver<()>) {
         let owned = &self.0.owned;
         let mut stopped = pin!(stopped);
         let mut failures = 0_u32;
@@ -307,7 +307,7 @@ impl ClusterQueues {
         }
     }
 
-    async fn open(&self, name: &GroupId, peers: &impl Peers) -> Result<Opened, Error> {
+    async fn open(&self, name: &QueueName, peers: &impl Peers) -> Result<Opened, Error> {
         let this = &*self.0;
         let measuring = ClusterClock::measure(&this.registry, &this.identity, peers);
         let handover = timeout(HANDOVER_TIME, self.wait_for_handover(name, peers));
@@ -322,7 +322,7 @@ impl ClusterQueues {
     }
 
     /// Waits until no other node runs the queue.
-    async fn wait_for_handover(&self, name: &GroupId, peers: &impl Peers) {
+    async fn wait_for_handover(&self, name: &QueueName, peers: &impl Peers) {
         let query = StatusQuery(Some(name.clone()));
         loop {
             let nodes = self.nodes();
@@ -339,7 +339,7 @@ impl ClusterQueues {
     }
 
     /// Checks the delivery log of a queue, and fences its previous owner.
-    async fn claim(&self, name: &GroupId) -> Result<Opened, Error> {
+    async fn claim(&self, name: &QueueName) -> Result<Opened, Error> {
         let this = &*self.0;
         let storage = Arc::new(self.storage(name));
         let stored = storage.check_log(&self.cluster()).await?;
@@ -374,7 +374,7 @@ impl ClusterQueues {
 
     /// Stores each new configuration of a running queue in its delivery log, and checks the log at
     /// regular intervals. Returns when the log cannot be used any more.
-    async fn maintain_log(&self, name: &GroupId, opened: &Opened) -> Error {
+    async fn maintain_log(&self, name: &QueueName, opened: &Opened) -> Error {
         let mut stored_spec = Arc::clone(&opened.stored_spec);
         let mut changes = self.0.registry.watch_queues();
         let mut check_at = Instant::now() + self.0.lag_interval;

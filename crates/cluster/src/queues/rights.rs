@@ -10,7 +10,7 @@ use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::{Admin, TopicSettings};
 use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, KafkaIdentity, QueueSpec, TopicName};
+use sluice_types::{KafkaIdentity, QueueName, QueueSpec, TopicName};
 use tokio::time::Instant;
 
 use super::{ClusterQueues, Error, KnownQueue};
@@ -33,12 +33,12 @@ pub enum QueueAccess {
 impl QueueAccess {
     pub fn rights<'a>(
         self,
-        name: &'a GroupId,
+        name: &'a QueueName,
         topics: impl IntoIterator<Item = &'a TopicName>,
     ) -> RequiredRights<'a> {
         let mut rights = RequiredRights::default();
         match self {
-            Self::Work => rights.group = Some(name),
+            Self::Work => rights.group = Some(name.group()),
             Self::View => rights.view_queue = Some(name),
             Self::Manage => rights.manage_queue = Some(name),
         }
@@ -52,7 +52,7 @@ impl QueueAccess {
 /// Returns the rights that are needed to give a queue these topics and this dead-letter topic.
 /// The node writes to the latter on behalf of the caller, and creates it.
 pub fn configure_rights<'a>(
-    name: &'a GroupId,
+    name: &'a QueueName,
     topics: impl IntoIterator<Item = &'a TopicName>,
     dead_letter_topic: &'a TopicName,
 ) -> RequiredRights<'a> {
@@ -64,7 +64,7 @@ pub fn configure_rights<'a>(
 
 /// Returns the rights that the principal of a push needs for as long as it runs.
 pub fn push_rights<'a>(
-    name: &'a GroupId,
+    name: &'a QueueName,
     topics: impl IntoIterator<Item = &'a TopicName>,
 ) -> RequiredRights<'a> {
     RequiredRights {
@@ -83,7 +83,7 @@ impl ClusterQueues {
         &self,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<Vec<(GroupId, Arc<QueueSpec>)>, Error> {
+    ) -> Result<Vec<(QueueName, Arc<QueueSpec>)>, Error> {
         let _ = self.0.registry.catch_up().await;
         let mut visible = Vec::new();
         for (name, spec) in self.0.registry.queues() {
@@ -116,7 +116,7 @@ impl ClusterQueues {
     /// [`Error::AccessDenied`], and the errors of Kafka.
     pub async fn authorize(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         spec: &QueueSpec,
         access: QueueAccess,
         caller: &Caller,
@@ -139,7 +139,7 @@ impl ClusterQueues {
     /// [`Error::AccessDenied`], and the errors of Kafka.
     pub async fn authorize_worker(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         known: &KnownQueue,
         caller: &Caller,
         deadline: Deadline,
@@ -166,7 +166,7 @@ impl ClusterQueues {
     /// Checks that the access rules and Kafka allow the caller to give a queue this configuration.
     pub(super) async fn authorize_configuration(
         &self,
-        name: &GroupId,
+        name: &QueueName,
         spec: &QueueSpec,
         caller: &Caller,
         deadline: Deadline,
@@ -214,7 +214,7 @@ fn denied(what: String) -> Result<(), Error> {
 /// topics. No text names a topic that the user may not describe: the request need not have named it.
 async fn refusal(
     admin: Option<&Admin<'_>>,
-    name: &GroupId,
+    name: &QueueName,
     spec: &QueueSpec,
     operation: AclOperation,
 ) -> Result<Option<String>, KafkaError> {

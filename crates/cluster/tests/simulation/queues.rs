@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sluice_raft::{Command, CommandOutcome, QueueRevision, RegistryHandle};
-use sluice_types::{GroupId, NodeName, QueueSpec};
+use sluice_types::{NodeName, QueueName, QueueSpec};
 
 use crate::cluster::Cluster;
 use crate::network::network;
@@ -12,7 +12,7 @@ use crate::node::name;
 
 const QUEUES: usize = 12;
 
-fn queue_name(queue: usize) -> GroupId {
+fn queue_name(queue: usize) -> QueueName {
     format!("q{queue}").parse().unwrap()
 }
 

@@ -9,7 +9,7 @@ use sluice_access_rules::Caller;
 use sluice_actors::{ResumeFrom, SessionError};
 use sluice_cluster::operations::{
     Applied, Attempt, CallError, Effect, PeerError, PeerResponse, RequestTimes, RoutedOperation,
-    TimeLimit, route,
+    TargetGone, TimeLimit, route,
 };
 use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest, SessionLeft};
 use sluice_raft::SessionView;
@@ -199,14 +199,14 @@ impl RoutedOperation for Operation<'_> {
         })
     }
 
-    async fn run(&self, target: &Target) -> Result<Response, SessionLeft> {
+    async fn run(&self, target: &Target) -> Result<Response, TargetGone> {
         let deadline = self.times.work_deadline;
         let result = match target {
             Target::Subscribed(stamp) => Ok(stamp.cast_signed()),
             Target::Running(session, action) => {
                 let result = session.handle().act(*action, deadline).await;
                 if let Some(how) = result.as_ref().err().and_then(SessionLeft::from_error) {
-                    return Err(how);
+                    return Err(TargetGone::SessionLeft(how));
                 }
                 result.map_err(Error::from)
             }

@@ -61,20 +61,25 @@ impl UnverifiedBody {
         sender: Option<IpAddr>,
         bytes: usize,
     ) -> Result<(), Problem> {
-        let network = sender.map(|address| match address {
-            IpAddr::V4(_) => address,
-            IpAddr::V6(it) => Ipv6Addr::from_bits(it.to_bits() & (u128::MAX << 64)).into(),
-        });
-        let share = network.and_then(|it| it.to_string().parse::<PrincipalName>().ok());
+        let share = || match sender {
+            Some(address) => memory.by_address.of_network(network_of(address)),
+            None => memory.by_address.clone(),
+        };
         let anonymous = PrincipalName::anonymous();
-        (self
-            .of_address
-            .grow_in(&memory.by_address, share.as_ref(), bytes))
-        .and_then(|()| {
-            self.of_anonymous
-                .grow(memory, Some(&anonymous), false, bytes)
-        })
-        .inspect_err(|_| *self = Self::default())
+        self.of_address
+            .grow_in(share, bytes)
+            .and_then(|()| {
+                self.of_anonymous
+                    .grow(memory, Some(&anonymous), false, bytes)
+            })
+            .inspect_err(|_| *self = Self::default())
+    }
+}
+
+fn network_of(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
     }
 }
 
@@ -102,7 +107,7 @@ impl BodyReservation {
         } else {
             &memory.bodies
         };
-        self.grow_in(budget, principal, bytes)
+        self.grow_in(|| budget.of(principal), bytes)
     }
 
     /// Like [`grow`](Self::grow), for the tree of a JSON body that is about to be parsed.
@@ -130,19 +135,15 @@ impl BodyReservation {
         self.grow(memory, principal, is_acknowledgement, bytes)
     }
 
-    fn grow_in(
-        &mut self,
-        budget: &Budget,
-        principal: Option<&PrincipalName>,
-        bytes: usize,
-    ) -> Result<(), Problem> {
+    /// Looks up the share only for a body that is large enough to count, because that takes a lock.
+    fn grow_in(&mut self, share: impl FnOnce() -> Budget, bytes: usize) -> Result<(), Problem> {
         self.bytes += bytes;
         if self.bytes <= MAX_UNCOUNTED_BYTES {
             return Ok(());
         }
         let (mut counted, more) = match self.counted.take() {
             Some(counted) => (counted, bytes),
-            None => (budget.of(principal).begin(), self.bytes),
+            None => (share().begin(), self.bytes),
         };
         counted
             .try_grow(more as u64)

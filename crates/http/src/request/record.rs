@@ -16,7 +16,7 @@ use sluice_admission::audit::{
 };
 use sluice_config::HttpSettings;
 use sluice_runtime::telemetry::RecentLines;
-use sluice_types::{ConsumerId, GroupId, NodeName};
+use sluice_types::{ConsumerId, GroupId, NodeName, QueueName};
 use tokio::time::Instant;
 
 use crate::error::Code;
@@ -117,9 +117,9 @@ impl RequestContext {
     }
 
     /// Notes for the audit log which queue the request moves, and to which node.
-    pub fn note_queue_move(&self, queue: &GroupId, to: &NodeName) {
+    pub fn note_queue_move(&self, queue: &QueueName, to: &NodeName) {
         self.details.add(|details| {
-            details.group = Some(queue.clone());
+            details.group = Some(queue.group().clone());
             details.target = Some(to.clone());
         });
     }

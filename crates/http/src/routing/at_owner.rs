@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_actors::SessionError;
 use sluice_cluster::operations::{
-    Attempt, CallError, Effect, PeerError, PeerResponse, RoutedOperation, route,
+    Attempt, CallError, Effect, PeerError, PeerResponse, RoutedOperation, TargetGone, route,
 };
 use sluice_cluster::ownership::{self, RoutedRequest, ServedBy, SessionLeft};
 use sluice_types::{ConsumerId, Limit};
@@ -60,6 +60,8 @@ pub enum HandlerError {
     Problem(Problem),
     /// This node no longer serves the session. It must be found again.
     SessionLeft(SessionLeft),
+    /// The queue has stopped running here. It must be found again.
+    QueueClosed,
 }
 
 impl From<Problem> for HandlerError {
@@ -149,11 +151,12 @@ where
         self.input.find_target(self.request).await
     }
 
-    async fn run(&self, target: &I::Target) -> Result<Self::Output, SessionLeft> {
+    async fn run(&self, target: &I::Target) -> Result<Self::Output, TargetGone> {
         match (self.handler)(self.request, self.input, target).await {
             Ok(reply) => Ok(Ok(reply)),
             Err(HandlerError::Problem(problem)) => Ok(Err(problem)),
-            Err(HandlerError::SessionLeft(how)) => Err(how),
+            Err(HandlerError::SessionLeft(how)) => Err(TargetGone::SessionLeft(how)),
+            Err(HandlerError::QueueClosed) => Err(TargetGone::QueueClosed),
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata};
 use sluice_kafka::{Error as KafkaError, NewRecord};
-use sluice_types::{GroupId, Partition, QueueSpec, TopicName};
+use sluice_types::{Partition, QueueName, QueueSpec, TopicName};
 use tokio::time::sleep;
 
 use super::identity::IDENTITY_PARTITION;
@@ -37,7 +37,7 @@ const LARGE_COPY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the topic of a queue's delivery log. It ends with a checksum, because Kafka refuses two
 /// names that differ only in `.` and `_`.
-pub fn log_topic(queue: &GroupId) -> TopicName {
+pub fn log_topic(queue: &QueueName) -> TopicName {
     let prefix = TopicName::reserved_prefix();
     let checksum = crc32fast::hash(queue.as_str().as_bytes());
     let name = format!("{prefix}deliveries-{queue}-{checksum:08x}");

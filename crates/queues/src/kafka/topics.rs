@@ -108,11 +108,11 @@ impl KafkaStorage {
             }
             return Ok(());
         }
-        let of_consumers = || Error::ConsumerGroupExists(self.queue.clone());
+        let of_consumers = || Error::ConsumerGroupExists(self.queue.group().clone());
         if !self.is_embedded() {
             let groups = self
                 .admin()
-                .describe_groups(vec![self.queue.clone()])
+                .describe_groups(vec![self.queue.group().clone()])
                 .await?;
             match groups.first() {
                 None => return Ok(()),
@@ -123,7 +123,7 @@ impl KafkaStorage {
         let partitions = Some(partitions).filter(|_| self.is_embedded());
         let committed = self
             .admin()
-            .committed(self.queue.clone(), partitions)
+            .committed(self.queue.group().clone(), partitions)
             .await?;
         let own = self.own_mark(QueueGroup::Own).await?;
         for (_, (_, metadata)) in committed.iter() {
@@ -145,7 +145,7 @@ impl KafkaStorage {
     async fn is_just_handed_over(&self, partitions: Partitions) -> Result<bool, KafkaError> {
         let admin = self.admin();
         let committed = admin
-            .committed(self.queue.clone(), Some(partitions))
+            .committed(self.queue.group().clone(), Some(partitions))
             .await?;
         let are_of_handover = committed.iter().all(|(_, (_, metadata))| {
             GroupMark::from_metadata(metadata)
@@ -291,7 +291,7 @@ impl KafkaStorage {
             return self.erase_identity().await;
         }
         if spec.group == QueueGroup::Own
-            && let Err(error) = self.admin().delete_group(self.queue.clone()).await
+            && let Err(error) = self.admin().delete_group(self.queue.group().clone()).await
         {
             tracing::debug!(%error, queue = %self.queue, "the group of a deleted queue remains");
         }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 use serde_json::json;
 use sluice_api::responses::{DeadLetterPage, DeadLetterReasons, DiscardResult, RedriveResult};
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 
 use super::Queue;
 use super::selector::{ActionArgs, INCOMPLETE, Partial, Selector, next_page_hint};
@@ -15,7 +15,7 @@ use crate::cli::table::{Table, utc_time};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     #[command(flatten)]
     selector: Selector,
     /// The most dead letters in the list

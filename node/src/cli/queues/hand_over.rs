@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_api::responses::{AwaitedMessage, HandoverResult, MessageState};
-use sluice_types::{GroupId, Offsets};
+use sluice_types::{Offsets, QueueName};
 use tokio::time::Instant;
 
 use super::Queue;
@@ -16,7 +16,7 @@ use crate::cli::terminal::{confirm, show_progress};
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct Args {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     /// Gives up when the workers have made no progress for this long
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     wait: Duration,

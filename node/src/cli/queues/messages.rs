@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 use sluice_api::responses::{ActionResult, CancelResult, FoundMessage, MessagePage};
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 
 use super::Queue;
 use super::selector::{ActionArgs, INCOMPLETE, Partial, Position, Selector, next_page_hint};
@@ -26,7 +26,7 @@ const STATES: [&str; 10] = [
 
 #[derive(Debug, clap::Args)]
 pub(super) struct SearchArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     #[command(flatten)]
     selector: Selector,
     /// Only messages in this state
@@ -42,7 +42,7 @@ pub(super) struct SearchArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MessageArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     /// TOPIC/PARTITION/OFFSET, such as orders/0/17
     #[arg(value_parser = Position::parse)]
     position: Position,

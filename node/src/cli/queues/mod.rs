@@ -12,7 +12,7 @@ use reqwest::{Method, RequestBuilder};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sluice_api::responses::{QueueDescription, RetryResult};
-use sluice_types::{GroupId, NodeName};
+use sluice_types::{NodeName, QueueName};
 
 use self::messages::MessageArgs;
 use super::admin_port::{AdminPort, Client, Failure};
@@ -32,24 +32,24 @@ enum Command {
     /// Lists the queues
     List,
     /// Shows a queue's alerts, figures, settings and workers
-    Show { queue: GroupId },
+    Show { queue: QueueName },
     /// Creates a queue for workers
     Create(settings::CreateArgs),
     /// Changes some settings of a queue, and keeps the others
     Change(settings::ChangeArgs),
     /// Stops deliveries. Workers finish what they have, and then wait
-    Pause { queue: GroupId },
+    Pause { queue: QueueName },
     /// Continues deliveries
-    Resume { queue: GroupId },
+    Resume { queue: QueueName },
     /// Moves a queue to another node. With access control, this needs admin = "write"
     Move {
-        queue: GroupId,
+        queue: QueueName,
         /// The new owner, which keeps the queue until it stops, drains or fails
         #[arg(long, value_name = "NODE")]
         to: NodeName,
     },
     /// Makes all messages that wait for a retry due now
-    Retry { queue: GroupId },
+    Retry { queue: QueueName },
     /// Finds messages by position, key, tenant, time, reason or state, and shows what has happened to them
     Messages(messages::SearchArgs),
     /// Makes a delayed or retrying message due now
@@ -71,7 +71,7 @@ enum Command {
     /// Shows the last replays and their progress
     Replays(replay::ListArgs),
     /// Stops the replay that is running
-    StopReplay { queue: GroupId },
+    StopReplay { queue: QueueName },
     /// Hands a queue's Kafka group over to consumers, and deletes the queue. Keep its workers running
     HandOver(hand_over::Args),
     /// Drops all unfinished messages of a queue. Its topics and dead letters stay
@@ -82,7 +82,7 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct ConfirmedArgs {
-    queue: GroupId,
+    queue: QueueName,
     /// Does not ask
     #[arg(long)]
     yes: bool,
@@ -91,7 +91,7 @@ struct ConfirmedArgs {
 /// The requests for one queue.
 struct Queue<'a> {
     client: &'a Client,
-    name: &'a GroupId,
+    name: &'a QueueName,
 }
 
 impl Queue<'_> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 use sluice_api::responses::{Replay, ReplayList, ReplayState};
-use sluice_types::GroupId;
+use sluice_types::QueueName;
 use tokio::time::sleep;
 
 use super::Queue;
@@ -36,7 +36,7 @@ pub(super) struct StartArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     /// Shows the progress until no replay runs
     #[arg(long)]
     wait: bool,

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{QueueName, TopicName};
 
 use super::Queue;
 use crate::cli::admin_port::{Failure, parameters};
@@ -70,7 +70,7 @@ pub(super) struct Selector {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ActionArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     #[command(flatten)]
     pub(super) selector: Selector,
     /// Acts on the messages of all keys and tenants

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_api::responses::QueueDescription;
 use sluice_http::error::Code;
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{GroupId, QueueName, TopicName};
 
 use super::Queue;
 use super::selector::Position;
@@ -16,7 +16,7 @@ use crate::cli::time::{LogTime, parse_millis};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CreateArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     #[arg(required = true)]
     topics: Vec<TopicName>,
     /// With `key`, messages with the same key are delivered one at a time, in order. It cannot be changed
@@ -31,7 +31,7 @@ pub(super) struct CreateArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ChangeArgs {
-    pub(super) queue: GroupId,
+    pub(super) queue: QueueName,
     /// Replaces the topics. Unfinished messages of a topic that is left out wait for it
     #[arg(long, value_name = "TOPIC,…", value_delimiter = ',')]
     topics: Option<Vec<TopicName>>,

@@ -269,7 +269,7 @@ fn remove_at(number: u64, seconds: i64) -> Command {
     }
 }
 
-pub(crate) fn queue_name(name: &str) -> GroupId {
+pub(crate) fn queue_name(name: &str) -> QueueName {
     name.parse().unwrap()
 }
 

@@ -1,8 +1,8 @@
 //! Defines the errors of queues.
 
-use sluice_types::{GroupId, Offset, QueueName, QueueOrder, TopicName, TopicPartition};
+use sluice_types::{GroupId, QueueName, QueueOrder, TopicName};
 
-use crate::{ForeignConsumers, Position, ReplayId};
+use crate::{ForeignConsumers, GroupAhead, Position, ReplayId};
 
 /// Why a queue did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,15 +29,9 @@ pub enum Error {
     /// Consumers already use the group that the queue should hand over.
     #[error("{0}")]
     ForeignConsumers(ForeignConsumers),
-    /// A handover would lower an offset that another client has committed.
-    #[error(
-        "another client has committed the offset {foreign} for {at}, but the queue is at {own}"
-    )]
-    GroupAhead {
-        at: TopicPartition,
-        own: Offset,
-        foreign: Offset,
-    },
+    /// A handover could repeat jobs that a consumer has processed.
+    #[error("{0}")]
+    GroupAhead(GroupAhead),
     /// The dead-letter topic is compacted. Kafka would delete dead letters with the same key, and
     /// refuse those without a key.
     #[error("the dead-letter topic {0} is compacted")]

@@ -2,8 +2,9 @@
 //!
 //! Such a consumer processes the same records as the workers, and Kafka cannot keep it out. If it is a
 //! member, Kafka refuses the queue's commits. If it has fixed partitions, only its own commits show it, so
-//! the queue reads the group's offsets before it overwrites them. It never lowers a foreign offset, which
-//! is the only evidence of what the consumer has processed.
+//! the queue reads the group's offsets before it overwrites them. A foreign offset is the only evidence of
+//! what the consumer has processed. The queue never lowers it, and leaves it until all jobs before it have
+//! ended.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,13 +17,14 @@ use sluice_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::Error;
+use crate::engine::Engine;
 use crate::shared::Inner;
 use crate::storage::GroupCommit;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 /// Kafka's tools can overwrite the offsets, and Kafka deletes them some days after their last commit.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(30);
-/// For how long the status shows a foreign commit.
+/// For how long the status shows a foreign commit that has passed no unfinished job.
 const COMMIT_SHOWN: Duration = Duration::from_secs(600);
 /// For how long a foreign commit prevents a handover. Its consumer would overwrite the offsets.
 const COMMIT_PREVENTS_HANDOVER: Duration = Duration::from_secs(60);
@@ -42,6 +44,30 @@ pub enum ForeignConsumers {
 pub struct ForeignCommit {
     pub at: TopicPartition,
     pub offset: Offset,
+}
+
+/// A foreign commit that has passed jobs which are unfinished in the queue.
+///
+/// Only an operator can tell which of them are done. A consumer skips the delayed and retrying jobs that the
+/// queue's own commit has passed, and a tool skips all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupAhead {
+    pub commit: ForeignCommit,
+    /// The offset of the first of these jobs.
+    pub first_unfinished: Offset,
+    /// The queue's last commit in that partition, if this owner has seen it.
+    pub own_commit: Option<Offset>,
+}
+
+impl fmt::Display for GroupAhead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ForeignCommit { at, offset } = &self.commit;
+        write!(
+            f,
+            "another client has committed the offset {offset} for {at}, but the queue has unfinished messages before it, beginning with {}/{}/{}",
+            at.topic, at.partition, self.first_unfinished
+        )
+    }
 }
 
 impl fmt::Display for ForeignConsumers {
@@ -76,11 +102,20 @@ struct NoticedCommit {
 pub(crate) struct ForeignActivity {
     members: Option<ForeignConsumers>,
     last_commit: Option<NoticedCommit>,
+    /// As of the last read of the group.
+    ahead: PartitionMap<GroupAhead>,
 }
 
 impl ForeignActivity {
     pub(crate) fn for_status(&self) -> Option<ForeignConsumers> {
-        self.within(COMMIT_SHOWN)
+        self.within(COMMIT_SHOWN).or_else(|| {
+            let ahead = self.first_ahead()?;
+            Some(ForeignConsumers::Commit(ahead.commit.clone()))
+        })
+    }
+
+    fn first_ahead(&self) -> Option<&GroupAhead> {
+        self.ahead.iter().map(|(_, ahead)| ahead).next()
     }
 
     fn within(&self, time: Duration) -> Option<ForeignConsumers> {
@@ -96,6 +131,8 @@ impl ForeignActivity {
 pub(crate) struct Group {
     /// What this owner has last read or committed in each partition.
     known: PartitionMap<GroupCommit>,
+    /// The queue's commits that foreign ones have replaced.
+    replaced: Offsets,
 }
 
 impl Group {
@@ -103,6 +140,8 @@ impl Group {
     async fn read(&mut self, queue: &Inner, partitions: Partitions) -> Result<bool, Error> {
         let found = queue.parts.storage.group_commits(partitions).await?;
         let mut shared = queue.lock();
+        // Kafka deletes the offsets of a deleted topic.
+        self.known.retain(|at, _| found.contains(at));
         let mut has_changed = false;
         for (at, &commit) in found.iter() {
             let previous = self.known.insert(&at, commit);
@@ -110,6 +149,9 @@ impl Group {
                 continue;
             }
             has_changed = true;
+            if let Some(GroupCommit::OfQueue(own)) = previous {
+                self.replaced.insert(&at, own);
+            }
             // At the first look, it may be older than the queue.
             if let GroupCommit::Foreign(offset) = commit
                 && (previous.is_some() || is_after(&shared.engine.spec().start, &at, offset))
@@ -120,38 +162,57 @@ impl Group {
                 });
             }
         }
+        shared.foreign.ahead = self.find_ahead(&mut shared.engine);
         Ok(has_changed)
     }
 
-    /// Checks that the group has no members, and no recent foreign commit.
+    fn foreign_offsets(&self) -> Offsets {
+        let foreign = self.known.iter().filter_map(|(at, commit)| match commit {
+            GroupCommit::Foreign(offset) => Some((at, *offset)),
+            GroupCommit::OfQueue(_) => None,
+        });
+        foreign.collect()
+    }
+
+    fn find_ahead(&self, engine: &mut Engine) -> PartitionMap<GroupAhead> {
+        let mut found = PartitionMap::new();
+        let foreign = self.foreign_offsets();
+        // Usually there are none, and the queue need not visit its messages.
+        if foreign.is_empty() {
+            return found;
+        }
+        for (at, &first_unfinished) in engine.handover().first_unfinished().iter() {
+            if let Some(&offset) = foreign.get(&at)
+                && first_unfinished < offset
+            {
+                let ahead = GroupAhead {
+                    commit: ForeignCommit {
+                        at: at.clone(),
+                        offset,
+                    },
+                    first_unfinished,
+                    own_commit: self.replaced.get(&at).copied(),
+                };
+                found.insert(&at, ahead);
+            }
+        }
+        found
+    }
+
+    /// Checks that the group has no members, and no foreign commit that is recent or has passed an
+    /// unfinished job.
     pub(crate) async fn require_unused(&mut self, queue: &Inner) -> Result<(), Error> {
         let partitions = queue.lock().engine.report().progress().partitions();
         self.read(queue, partitions).await?;
         queue.read_group_members().await?;
         let foreign = &queue.lock().foreign;
-        match foreign.within(COMMIT_PREVENTS_HANDOVER) {
-            Some(consumers) => Err(Error::ForeignConsumers(consumers)),
+        if let Some(consumers) = foreign.within(COMMIT_PREVENTS_HANDOVER) {
+            return Err(Error::ForeignConsumers(consumers));
+        }
+        match foreign.first_ahead() {
+            Some(ahead) => Err(Error::GroupAhead(ahead.clone())),
             None => Ok(()),
         }
-    }
-
-    /// Returns the foreign offset that a commit of `own` would lower.
-    fn foreign_offset_after(&self, at: &TopicPartition, own: Offset) -> Option<Offset> {
-        match self.known.get(at) {
-            Some(&GroupCommit::Foreign(offset)) if offset > own => Some(offset),
-            _ => None,
-        }
-    }
-
-    /// Checks that a handover lowers no foreign offset. Only an operator knows whether a consumer has
-    /// processed the records in between, or a tool has skipped them.
-    pub(crate) fn require_not_ahead(&self, offsets: &Offsets) -> Result<(), Error> {
-        for (at, &own) in offsets.iter() {
-            if let Some(foreign) = self.foreign_offset_after(&at, own) {
-                return Err(Error::GroupAhead { at, own, foreign });
-            }
-        }
-        Ok(())
     }
 
     pub(crate) async fn commit(
@@ -187,7 +248,12 @@ impl Group {
         if relation == QueueGroup::HandedOver {
             return Ok(());
         }
-        offsets.retain(|at, own| self.foreign_offset_after(at, *own).is_none());
+        let foreign = self.foreign_offsets();
+        let ahead = queue.lock().foreign.ahead.partitions();
+        offsets.retain(|at, own| {
+            let would_lower = foreign.get(at).is_some_and(|offset| *own < *offset);
+            !would_lower && !ahead.contains(at)
+        });
         if offsets.is_empty() {
             return queue.read_group_members().await;
         }

@@ -4,15 +4,25 @@
 //! [`HandedOver`](QueueGroup::HandedOver), [commits](Queue::commit_handover), and deletes the queue unless
 //! it has changed since the pause. The first step stores nothing, so a caller that gives up leaves nothing
 //! to undo. Only the check under the pause decides.
+//!
+//! A consumer would run a delayed message at once, so such a message prevents the handover. The scan does not
+//! find those behind an open transaction, or beyond its memory. Each check therefore reads what the scan has
+//! not, up to where the partitions end when the request arrives.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_kafka::Error as KafkaError;
-use sluice_types::{Offsets, QueueGroup, TopicPartition};
+use sluice_kafka::{Error as KafkaError, Fetched, ReadPattern, Record};
+use sluice_types::{IsolationLevel, Offsets, QueueGroup, TopicPartition};
 use tokio::time::{Instant, sleep};
 
+use crate::delivery_time::DeliveryTime;
+use crate::engine::SourceRange;
+use crate::search::FETCH_BYTES;
 use crate::shared::Inner;
+use crate::state::{Id, SourceId};
 use crate::{Error, MessageState, Queue};
 
 /// For how long after a request the queue delivers only the gaps.
@@ -30,12 +40,14 @@ pub enum HandoverState {
 /// The messages that must end before a handover.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandoverGaps {
-    /// It can be 0 while the queue searches its backlog for delayed messages.
+    /// How many are known.
     pub count: u64,
     /// The one that is expected to take longest.
     pub slowest: Option<PendingMessage>,
     /// The open dead letters. A consumer would skip them, and only the queue can redrive them.
     pub dead_letters: u64,
+    /// How many unread offsets have yet to be searched for delayed messages.
+    pub unchecked: u64,
 }
 
 /// A message for which a handover waits.
@@ -48,6 +60,54 @@ pub struct PendingMessage {
     pub due_in_ms: Option<u64>,
 }
 
+/// What an owner remembers between the requests of a handover.
+#[derive(Default)]
+pub(crate) struct HandoverProgress {
+    /// Until when the queue delivers only the gaps.
+    hold_until: Option<Instant>,
+    /// The offsets before which no unread record is delayed.
+    checked: BTreeMap<SourceId, i64>,
+}
+
+impl HandoverProgress {
+    fn renew(&mut self) {
+        self.hold_until = Some(Instant::now() + HOLD_TIME);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.hold_until.is_some_and(|end| end <= Instant::now())
+    }
+}
+
+/// The result of a search in the records that were not scanned.
+#[derive(Default)]
+struct UnreadRecords {
+    delayed: Option<PendingMessage>,
+    unchecked: u64,
+}
+
+impl UnreadRecords {
+    fn allows_handover(&self) -> bool {
+        self.delayed.is_none() && self.unchecked == 0
+    }
+
+    fn add_to(self, state: HandoverState) -> HandoverState {
+        let gaps = match state {
+            HandoverState::Ready(_) if self.allows_handover() => return state,
+            HandoverState::Ready(_) => HandoverGaps {
+                count: u64::from(self.delayed.is_some()),
+                slowest: self.delayed,
+                ..HandoverGaps::default()
+            },
+            HandoverState::Waiting(gaps) => gaps,
+        };
+        HandoverState::Waiting(HandoverGaps {
+            unchecked: self.unchecked,
+            ..gaps
+        })
+    }
+}
+
 impl Queue {
     /// Delivers only the messages that a consumer would skip, and waits until they have ended or the time
     /// is over. Ten seconds after the last call, the queue delivers all messages again.
@@ -58,37 +118,32 @@ impl Queue {
         let this = &*self.0;
         this.require_all_partitions().await?;
         this.group.lock().await.require_unused(this).await?;
+        let unread = this.check_unread(wait_until).await?;
         loop {
-            let mut state = this.advance_handover();
-            // A record that was not scanned may be delayed.
-            let is_scanning = this.lock().engine.capacity().wants_to_catch_up();
-            if is_scanning && matches!(state, HandoverState::Ready(_)) {
-                state = HandoverState::Waiting(HandoverGaps::default());
-            }
-            if let HandoverState::Ready(offsets) = &state {
-                this.group.lock().await.require_not_ahead(offsets)?;
-            }
-            if matches!(state, HandoverState::Ready(_)) || Instant::now() >= wait_until {
+            let state = this.advance_handover();
+            let is_ready = matches!(state, HandoverState::Ready(_)) && unread.allows_handover();
+            if is_ready || Instant::now() >= wait_until {
                 this.flush().await?;
-                return Ok(state);
+                return Ok(unread.add_to(state));
             }
             sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Commits the offsets for consumers, unless there are gaps. The queue must be paused.
+    /// Commits the offsets for consumers, unless there are gaps or the unread records cannot be checked in
+    /// time. The queue must be paused.
     ///
     /// # Errors
     /// [`Error::ForeignConsumers`], [`Error::GroupAhead`], [`Error::Closed`], and those of Kafka.
-    pub async fn commit_handover(&self) -> Result<HandoverState, Error> {
+    pub async fn commit_handover(&self, read_until: Instant) -> Result<HandoverState, Error> {
         let this = &*self.0;
         this.require_all_partitions().await?;
+        let unread = this.check_unread(read_until).await?;
         let mut group = this.group.lock().await;
         group.require_unused(this).await?;
-        let state = this.advance_handover();
+        let state = unread.add_to(this.advance_handover());
         this.flush().await?;
         if let HandoverState::Ready(offsets) = &state {
-            group.require_not_ahead(offsets)?;
             group
                 .commit(this, offsets.clone(), QueueGroup::HandedOver)
                 .await?;
@@ -102,7 +157,7 @@ impl Inner {
     async fn require_all_partitions(&self) -> Result<(), Error> {
         self.refresh_metadata().await?;
         let shared = self.lock();
-        if !shared.knows_ends {
+        if !shared.knows_ends || !shared.engine.sources().knows_dead_letter_ends() {
             let reason = "it does not tell where all partitions of the queue end".to_owned();
             return Err(KafkaError::KafkaUnavailable(reason).into());
         }
@@ -114,7 +169,87 @@ impl Inner {
     }
 
     fn advance_handover(&self) -> HandoverState {
-        self.lock().handover_until = Some(Instant::now() + HOLD_TIME);
+        self.lock().handover.renew();
         self.change(|engine| engine.handover().advance())
     }
+
+    /// Searches the records that were not scanned, up to the first delayed one. It must precede
+    /// [`advance_handover`](Self::advance_handover), which sees those that the scan takes meanwhile.
+    async fn check_unread(&self, read_until: Instant) -> Result<UnreadRecords, Error> {
+        let ranges = self.lock().engine.sources().topic_ranges();
+        let mut unread = UnreadRecords::default();
+        for range in ranges {
+            while let Some(offsets) = self.unchecked_part(&range) {
+                if unread.delayed.is_some() || Instant::now() >= read_until {
+                    unread.unchecked += offsets.end.abs_diff(offsets.start);
+                    break;
+                }
+                unread.delayed = self.check_next_records(&range, offsets).await?;
+            }
+        }
+        Ok(unread)
+    }
+
+    fn unchecked_part(&self, range: &SourceRange) -> Option<Range<i64>> {
+        let shared = self.lock();
+        let scanned = shared.engine.view().state.sources[&range.source].next;
+        let checked = shared.handover.checked.get(&range.source).copied();
+        let start = checked.unwrap_or(0).max(scanned).max(range.offsets.start);
+        (start < range.offsets.end).then_some(start..range.offsets.end)
+    }
+
+    /// Checks the records of one fetch. Returns the first that is delayed.
+    async fn check_next_records(
+        &self,
+        range: &SourceRange,
+        offsets: Range<i64>,
+    ) -> Result<Option<PendingMessage>, Error> {
+        let _turn = self.searching.lock().await;
+        let _memory = self.parts.memory.reserve_in_transit(FETCH_BYTES);
+        let pattern = ReadPattern::Ranges(self.isolation_of_check());
+        let storage = &self.parts.storage;
+        let fetching = storage.fetch(pattern, range.at.clone(), vec![offsets], FETCH_BYTES);
+        let Fetched { records, end } = fetching.await?;
+
+        let source = range.source;
+        let now_ms = self.parts.clock.earliest().as_millis();
+        let mut shared = self.lock();
+        let first = records
+            .iter()
+            .filter_map(|record| describe_if_delayed(record, now_ms))
+            .find(|message| {
+                let offset = message.offset;
+                shared.engine.sources().is_unread(Id { source, offset })
+            });
+        let checked = first.as_ref().map_or(end, |message| message.offset);
+        shared.handover.checked.insert(source, checked);
+        shared.handover.renew();
+        Ok(first)
+    }
+
+    /// Reading past an open transaction also returns aborted records. They prevent the handover until the scan
+    /// has passed them, which it does only if it has memory.
+    fn isolation_of_check(&self) -> IsolationLevel {
+        let shared = self.lock();
+        if shared.engine.capacity().has_memory_to_read_ahead() {
+            IsolationLevel::ReadUncommitted
+        } else {
+            shared.engine.spec().isolation_level
+        }
+    }
+}
+
+/// A record with an invalid time counts as delayed, because any delivery could be too early.
+fn describe_if_delayed(record: &Record, now_ms: i64) -> Option<PendingMessage> {
+    let due_in_ms = match DeliveryTime::of(&record.headers) {
+        DeliveryTime::At(time) if time > now_ms => Some(time.abs_diff(now_ms)),
+        DeliveryTime::Invalid => None,
+        DeliveryTime::At(_) | DeliveryTime::Unset => return None,
+    };
+    Some(PendingMessage {
+        at: record.topic_partition(),
+        offset: record.offset.get(),
+        state: MessageState::Delayed,
+        due_in_ms,
+    })
 }

@@ -57,7 +57,7 @@ mod unfinished;
 pub use backpressure::{Backpressure, Traffic};
 pub use dead_letters::DeadLetterAction;
 pub use error::{Error, RecoveryCause};
-pub use group::{ForeignCommit, ForeignConsumers};
+pub use group::{ForeignCommit, ForeignConsumers, GroupAhead};
 pub use handover::{HandoverGaps, HandoverState, PendingMessage};
 pub use inspection::{
     BulkRequest, CancelledMessages, DeadLetter, InspectedMessage, Intervened, Intervention,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::dead_letters::DeadLetters;
 use crate::engine::{Demand, Engine, Usage, Wanted};
 use crate::group::{ForeignActivity, Group};
+use crate::handover::HandoverProgress;
 use crate::log::LogWriter;
 use crate::memory::Account;
 use crate::state::Id;
@@ -120,8 +121,7 @@ pub(crate) struct Shared {
     pub topics_valid_until: Option<Instant>,
     /// Whether the topics are being scanned.
     pub is_following: bool,
-    /// Until when the queue delivers only what a handover waits for.
-    pub handover_until: Option<Instant>,
+    pub handover: HandoverProgress,
     pub foreign: ForeignActivity,
     pub kafka_error: Option<NotedError>,
     pub failed_dead_letters: Option<FailedDeadLetters>,
@@ -271,7 +271,7 @@ impl Inner {
             knows_ends: false,
             topics_valid_until: None,
             is_following: false,
-            handover_until: None,
+            handover: HandoverProgress::default(),
             foreign: ForeignActivity::default(),
             kafka_error: None,
             failed_dead_letters: None,

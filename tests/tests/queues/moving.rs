@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::kafka::TestRecord;
-use sluice_tests::{TestNode, TestQueue, TestTopic, eventually, unique};
+use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
+use sluice_tests::{TestCluster, TestNode, TestQueue, TestTopic, eventually, unique};
 
 use super::delivery_log::wait_for_alert;
-use super::{DEADLINE, log_topic, new_queue, offsets};
+use super::{DEADLINE, log_topic, new_queue, offsets, wait_for_description};
+use crate::operations::Shell;
 
 #[tokio::test]
 async fn a_queue_takes_a_stopped_group_over_and_hands_it_back() {
@@ -117,6 +119,17 @@ async fn a_consumer_in_the_group_of_a_queue_is_an_alert_and_prevents_a_handover(
     // A consumer with fixed partitions has never stopped.
     commit(2).await;
     wait_for_alert(&node, "has committed the offset 2").await;
+    let admin = node.admin();
+    let alerts = admin.call(Method::GET, "/api/alerts", ()).await.expect(200);
+    let mut listed = alerts["alerts"].as_array().unwrap().iter();
+    let alert = listed.find(|alert| alert["kind"] == "foreign_consumer");
+    assert_eq!(alert.unwrap()["severity"], "critical");
+    eventually(DEADLINE, "an event names the commit", async || {
+        let path = "/api/events?kind=foreign_consumer";
+        let events = admin.call(Method::GET, path, ()).await.expect(200);
+        events.text.contains("has committed the offset 2")
+    })
+    .await;
     let refused = queue.post("hand-over", json!({})).await;
     refused.expect_problem(409, "group_has_members");
 
@@ -128,6 +141,132 @@ async fn a_consumer_in_the_group_of_a_queue_is_an_alert_and_prevents_a_handover(
     let refused = refused.expect_problem(409, "group_has_members");
     assert!(refused.text.contains("is a member of"), "{}", refused.text);
     assert_eq!(queue.describe().await.expect(200)["paused"], false);
+}
+
+#[tokio::test]
+#[ignore = "takes minutes: make soak"]
+async fn a_handover_after_a_rollback_neither_repeats_nor_skips_a_retrying_job() {
+    let topic = TestTopic::create(1).await;
+    let kafka = topic.kafka();
+    let node = TestNode::builder().kafka(kafka).start().await;
+    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    let name = queue.name();
+    let settings = json!({"backoff_ms": 3_600_000, "max_backoff_ms": 3_600_000});
+    queue.configure(settings).await.expect(200);
+    topic.write(0, 2).await;
+    let long = json!({"visibility_ms": 600_000});
+    let messages = queue.receive_count(2, long).await;
+    queue.finish("release", &messages[..1], json!({})).await;
+    eventually(
+        DEADLINE,
+        "the commit has passed the retrying job",
+        async || {
+            let committed = kafka.committed(name, topic.name()).await;
+            committed.is_ok_and(|offsets| offsets.get(&0) == Some(&1))
+        },
+    )
+    .await;
+
+    // The consumer skips the first job, and does the second, which fails at its worker.
+    topic.write(0, 2).await;
+    let consumer = topic.subscribe(json!({"group_id": name})).await;
+    consumer.read(3).await;
+    consumer.commit(()).await.expect(200);
+    consumer.delete().await;
+    queue.finish("release", &messages[1..], json!({})).await;
+    wait_for_alert(&node, "foreign_consumer").await;
+    eventually(3 * DEADLINE, "the error says where it began", async || {
+        let refused = queue.post("hand-over", json!({})).await;
+        let refused = refused.expect_problem(409, "group_has_members");
+        refused.text.contains("last commit, 1,")
+    })
+    .await;
+
+    let shell = Shell(&node, None);
+    let position = |offset: i64| format!("{}/0/{offset}", topic.name());
+    let cancel = format!(
+        "queues cancel {name} {} --until-offset 4 --yes",
+        position(1)
+    );
+    shell.expect(&cancel, 0, "cancelled: 3").await;
+    let command = format!("queues hand-over {name} --yes");
+    shell.expect(&command, 1, &position(0)).await;
+    queue.post("retry", json!({})).await.expect(200);
+    let skipped = queue.receive_count(1, json!({})).await;
+    assert_eq!(offsets(&skipped), [0]);
+    queue.ack(&skipped).await;
+    assert_eq!(hand_over(&queue).await, json!({topic.name(): {"0": 4}}));
+}
+
+#[tokio::test]
+async fn a_reminder_behind_an_open_transaction_prevents_a_handover() {
+    let (topic, queue) = new_queue(1).await;
+    let settings = json!({"isolation_level": "read_committed"});
+    queue.configure(settings).await.expect(200);
+    let record = || TestRecord::value("v");
+    let opening = topic
+        .kafka()
+        .open_transaction_with(topic.name(), [record()]);
+    let transaction = opening.await.unwrap();
+    let reminder = record().header("sluice-deliver-at", "2200-01-01T00:00:00Z");
+    topic.produce([reminder]).await;
+
+    let waiting = eventually(DEADLINE, "the handover names a message", async || {
+        let result = queue.post("hand-over", json!({})).await.expect(200);
+        assert_eq!(result["complete"], false);
+        result["waiting_for"].is_object().then_some(result)
+    })
+    .await;
+
+    assert_eq!(waiting["waiting_for"]["offset"], 1);
+    assert_eq!(waiting["waiting_for"]["state"], "delayed");
+    transaction.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_handover_is_exact_although_owners_are_killed_at_a_gap_and_at_the_commit() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 5).await;
+    let proxy = RewritingProxy::start(topic.kafka().bootstrap()).unwrap();
+    let cluster = TestCluster::builder(&proxy.bootstrap()).start().await;
+    let queue = TestQueue::new(&cluster.client(0), &[topic.name()]);
+    queue.configure(json!({})).await.expect(200);
+    cluster.move_queue(queue.name(), 1).await;
+    let long = json!({"visibility_ms": 600_000});
+    let messages = queue.receive_count(3, long).await;
+    queue.ack(&messages[1..]).await;
+    let assert_waits_for_gap = async || {
+        let waiting = eventually(DEADLINE, "an owner responds", async || {
+            let response = queue.post("hand-over", json!({})).await;
+            (response.status() == Some(200)).then(|| response.expect(200))
+        })
+        .await;
+        assert_eq!(waiting["waiting_for"]["offset"], 0);
+    };
+    assert_waits_for_gap().await;
+
+    cluster.kill(1).await;
+    assert_waits_for_gap().await;
+    queue.ack(&messages[..1]).await;
+    cluster.restart(1).await;
+
+    // This owner also has the request, so nobody is left to resume or delete the paused queue.
+    cluster.move_queue(queue.name(), 2).await;
+    let commit = proxy.hold_request(ApiKey::OffsetCommit, "handed_over");
+    let at_owner = queue.through(&cluster.client(2));
+    let killing = async {
+        commit.wait_until_held().await;
+        cluster.kill(2).await;
+    };
+    let (interrupted, ()) = tokio::join!(at_owner.post("hand-over", json!({})), killing);
+    assert_eq!(interrupted.status(), None);
+    commit.deliver().await;
+    wait_for_description(&queue, "depth", 2).await;
+    let received = queue.post("receive", json!({"timeout_ms": 500})).await;
+    assert_eq!(received.expect(200)["messages"], json!([]));
+
+    assert_eq!(hand_over(&queue).await, json!({topic.name(): {"0": 3}}));
+    assert_group_stays(&topic, &queue, 3).await;
 }
 
 #[tokio::test]

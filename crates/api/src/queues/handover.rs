@@ -29,14 +29,14 @@ operation! {
 
 /// The state of a handover to consumers.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"complete": true, "offsets": {"orders": {"0": 6000}}, "unfinished": 0, "dead_letters": 0, "paused": false, "waiting_for": null}))]
+#[schema(example = json!({"complete": true, "offsets": {"orders": {"0": 6000}}, "unfinished": 0, "unchecked": 0, "dead_letters": 0, "paused": false, "waiting_for": null}))]
 pub struct HandoverResult {
     /// Whether the offsets are committed, and the queue is deleted.
     pub complete: bool,
     /// Where consumers continue; `null` unless `complete`.
     #[schema(required)]
     pub offsets: Option<ApiOffsets>,
-    /// How many messages must end first. It can be 0 while the queue searches its backlog for delayed ones.
+    /// How many messages must end first. There can be more among the `unchecked` records.
     pub unfinished: u64,
     /// Whether a pause keeps the workers from getting these messages.
     pub paused: bool,
@@ -45,6 +45,8 @@ pub struct HandoverResult {
     pub waiting_for: Option<AwaitedMessage>,
     /// How many dead letters you must first redrive or discard, because a consumer would skip them.
     pub dead_letters: u64,
+    /// How many records the queue has yet to search for delayed messages, which a consumer would run at once.
+    pub unchecked: u64,
 }
 
 /// A message for which a handover waits.
@@ -89,6 +91,7 @@ async fn hand_over(
                 paused: false,
                 waiting_for: None,
                 dead_letters: 0,
+                unchecked: 0,
             },
             Some(HandoverState::Waiting(gaps)) => HandoverResult {
                 complete: false,
@@ -97,6 +100,7 @@ async fn hand_over(
                 paused: known.spec.is_paused,
                 waiting_for: gaps.slowest.map(AwaitedMessage::from),
                 dead_letters: gaps.dead_letters,
+                unchecked: gaps.unchecked,
             },
             // The queue has changed, so the rights are checked again.
             None => continue,

@@ -12,8 +12,13 @@ use tokio::time::Instant;
 use super::{Call, CallError, Effect, Operations, Peers, QueueCommand};
 use crate::queues::{self, KnownQueue};
 
-/// The longest time for which one request waits for the workers.
+/// The longest time for which one step waits for the workers, or searches the unread records.
 const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// Leaves time for the later steps of the request.
+fn end_of_step(deadline: Deadline) -> Instant {
+    Instant::now() + MAX_WAIT.min(deadline.remaining() / 3)
+}
 
 /// The command to deliver only what consumers would skip, and to wait until that has ended.
 #[derive(Serialize, Deserialize)]
@@ -29,8 +34,7 @@ impl QueueCommand for FinishGaps {
     }
 
     async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<HandoverState, Error> {
-        let wait = MAX_WAIT.min(deadline.remaining() / 3);
-        queue.finish_gaps(Instant::now() + wait).await
+        queue.finish_gaps(end_of_step(deadline)).await
     }
 }
 
@@ -47,8 +51,8 @@ impl QueueCommand for CommitHandover {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<HandoverState, Error> {
-        queue.commit_handover().await
+    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<HandoverState, Error> {
+        queue.commit_handover(end_of_step(deadline)).await
     }
 }
 

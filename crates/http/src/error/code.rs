@@ -359,8 +359,8 @@ codes! {
             action: "Correct the name. To move a new group, set `create`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
-            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group, or a queue from taking it over or handing it over.",
-            action: "Use a separate group. Before a move, stop the members that `detail` names.",
+            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group, or a queue from taking it over or handing it over. The commits of a consumer can prevent a handover too.",
+            action: "Use a separate group. Before a move, stop the members that `detail` names, or deal with the messages that it names.",
         }
         InconsistentGroupProtocol = "inconsistent_group_protocol", 409, "The group uses another protocol", Client, Refused {
             cause: "The group's members use another assignment strategy, or the group is a queue, a streams group, or a KIP-848 group before Kafka 4.0.",

@@ -618,12 +618,9 @@ impl From<sluice_queues::Error> for Problem {
                     "The group cannot be handed over, because {consumers}. Stop that client, and try again after a minute."
                 ),
             ),
-            Error::GroupAhead { at, own, foreign } => Self::new(
-                Code::GroupHasMembers,
-                format!(
-                    "The group cannot be handed over, because another client has committed the offset {foreign} for {at}, but the queue is at {own}. If a consumer has processed the messages in between, cancel them in the queue. Otherwise, reset the group's offset to {own}."
-                ),
-            ),
+            Error::GroupAhead(ahead) => {
+                Self::new(Code::GroupHasMembers, explain_group_ahead(&ahead))
+            }
             Error::CompactedTopic(topic) => invalid_field(
                 "dead_letter_topic",
                 format!(
@@ -669,4 +666,15 @@ impl From<sluice_queues::Error> for Problem {
             }
         }
     }
+}
+
+fn explain_group_ahead(ahead: &sluice_queues::GroupAhead) -> String {
+    let start = match ahead.own_commit {
+        Some(own) => format!("at the queue's last commit, {own},"),
+        None => "at the queue's last commit,".to_owned(),
+    };
+    format!(
+        "The group cannot be handed over, because {ahead}. Cancel the range of offsets that a consumer has processed, and let the workers finish the rest. A consumer normally starts {start} and skips retrying and delayed messages before it. If only a tool has moved the offset, reset it to {} with that tool.",
+        ahead.first_unfinished
+    )
 }

@@ -54,7 +54,7 @@ impl<'a> Handover<'a> {
         let gaps = entries
             .filter_map(|entry| gap_of(queue, entry))
             .chain(gaps_in_backlogs(queue))
-            .chain(gaps_in_pages(queue))
+            .chain(paged_entries(queue).filter_map(|entry| gap_of(queue, &entry)))
             .chain(unread_gaps(queue));
         let mut count = 0;
         let slowest = gaps
@@ -68,19 +68,48 @@ impl<'a> Handover<'a> {
                 count,
                 slowest,
                 dead_letters,
+                unchecked: 0,
             });
         }
-        let by_partition = offsets.into_iter().filter_map(|(source, offset)| {
-            let at = queue.state.sources[&source].at.clone();
-            Some((at, Offset::new(offset).ok()?))
-        });
-        HandoverState::Ready(Offsets::from_iter(by_partition))
+        HandoverState::Ready(by_partition(queue, offsets))
+    }
+
+    /// Returns for each partition the offset before which all jobs have ended. Replays do not count, because
+    /// they are meant to repeat jobs. It visits all messages.
+    pub(crate) fn first_unfinished(&self) -> Offsets {
+        let queue = self.store.view();
+        let mut firsts = BTreeMap::new();
+        for known in queue.sources.of_topics() {
+            firsts.insert(known.id, known.source.first_unread());
+        }
+        let in_entries = queue.state.entries.values().map(|entry| entry.message);
+        let in_backlogs = queue
+            .state
+            .backlogs
+            .values()
+            .flat_map(|backlog| backlog.iter());
+        let in_pages = paged_entries(queue).map(|entry| entry.message);
+        for message in in_entries.chain(in_backlogs).chain(in_pages) {
+            let job = message.origin.unwrap_or(message.id);
+            if let Some(first) = firsts.get_mut(&job.source) {
+                *first = job.offset.min(*first);
+            }
+        }
+        by_partition(queue, firsts)
     }
 
     /// Lets the queue deliver all messages again.
     pub(crate) fn abandon(&mut self) {
         self.store.set_handover_offsets(BTreeMap::new());
     }
+}
+
+fn by_partition(queue: QueueView<'_>, offsets: BTreeMap<SourceId, i64>) -> Offsets {
+    let valid = offsets.into_iter().filter_map(|(source, offset)| {
+        let at = queue.state.sources[&source].at.clone();
+        Some((at, Offset::new(offset).ok()?))
+    });
+    valid.collect()
 }
 
 /// Returns for each partition the offset after the last message that has ended, or is about to.
@@ -134,12 +163,12 @@ fn gaps_in_backlogs(queue: QueueView<'_>) -> impl Iterator<Item = Gap> {
         })
 }
 
-fn gaps_in_pages(queue: QueueView<'_>) -> impl Iterator<Item = Gap> {
+fn paged_entries(queue: QueueView<'_>) -> impl Iterator<Item = Entry> {
     queue.state.pages.values().flat_map(move |page| {
         let entries = page.bare_entries().into_iter().enumerate();
         entries
             .filter(move |(index, _)| !page.taken.contains(*index))
-            .filter_map(move |(_, entry)| gap_of(queue, &entry))
+            .map(|(_, entry)| entry)
     })
 }
 
@@ -150,7 +179,7 @@ fn unread_gaps(queue: QueueView<'_>) -> impl Iterator<Item = Gap> {
         Gap {
             first: Id {
                 source: id,
-                offset: source.next,
+                offset: source.first_unread(),
             },
             count: source.unread_before(end),
             state: MessageState::Waiting,

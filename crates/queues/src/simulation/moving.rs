@@ -6,7 +6,9 @@ use sluice_types::{Offsets, QueueGroup, QueueStart, StartPoint};
 
 use super::*;
 use crate::storage::GroupCommit;
-use crate::{ForeignCommit, ForeignConsumers, HandoverGaps, HandoverState, MessageState};
+use crate::{
+    ForeignCommit, ForeignConsumers, GroupAhead, HandoverGaps, HandoverState, MessageState,
+};
 
 fn offset(number: i64) -> Offset {
     Offset::new(number).unwrap()
@@ -30,7 +32,15 @@ async fn commit_handover(world: &World) -> HandoverState {
     spec.is_paused = true;
     spec.group = QueueGroup::HandedOver;
     world.set_spec(spec).await;
-    world.queue().await.commit_handover().await.unwrap()
+    let queue = world.queue().await;
+    queue.commit_handover(far_deadline()).await.unwrap()
+}
+
+async fn refused_handover(world: &World) -> GroupAhead {
+    match world.queue().await.finish_gaps(Instant::now()).await {
+        Err(Error::GroupAhead(ahead)) => ahead,
+        other => panic!("{other:?} is not the expected error"),
+    }
 }
 
 #[track_caller]
@@ -237,20 +247,88 @@ fn a_handover_after_a_rollback_does_not_repeat_the_work_of_the_consumer() {
         sleep(secs(120)).await;
         world.scan().await;
 
-        let queue = world.queue().await;
-        let refused = queue.finish_gaps(Instant::now() + secs(5)).await;
-        let expected = Error::GroupAhead {
-            at,
-            own: offset(0),
-            foreign: offset(2),
+        let expected = GroupAhead {
+            commit: ForeignCommit {
+                at,
+                offset: offset(2),
+            },
+            first_unfinished: offset(0),
+            own_commit: None,
         };
-        assert_eq!(refused, Err(expected));
+        assert_eq!(refused_handover(&world).await, expected);
 
         world.cancel(0).await;
         world.cancel(1).await;
         assert_eq!(
             commit_handover(&world).await,
             HandoverState::Ready(offsets(2))
+        );
+    });
+}
+
+#[test]
+fn retrying_jobs_that_a_consumer_has_passed_are_an_alert_and_prevent_a_handover() {
+    // The larger number is mostly in pages.
+    for count in [3, 3_000] {
+        run(9, async {
+            let world = World::start(default_spec(), 1 << 20).await;
+            world.produce_many(count, JOB);
+            world.finish_all(&fail_for(secs(3_600)), secs(120)).await;
+            // The queue's own commit is after the consumer's.
+            let at = partition(TOPIC, 0);
+            world.broker.commit_as_consumer(&at, offset(2));
+            sleep(secs(120)).await;
+            let ahead = refused_handover(&world).await;
+            assert_eq!(ahead.first_unfinished, offset(0));
+            assert_eq!(ahead.own_commit, Some(offset(count.try_into().unwrap())));
+
+            world.cancel(1).await;
+            world.crash().await;
+            sleep(secs(900)).await;
+            let expected = ForeignConsumers::Commit(ahead.commit);
+            assert_eq!(world.status().await.foreign_consumers, Some(expected));
+            assert_eq!(refused_handover(&world).await.first_unfinished, offset(0));
+
+            world.cancel(0).await;
+            assert_eq!(
+                commit_handover(&world).await,
+                HandoverState::Ready(offsets(2))
+            );
+            assert_eq!(world.status().await.foreign_consumers, None);
+        });
+    }
+}
+
+#[test]
+fn a_handover_searches_a_backlog_that_exceeds_the_memory_for_reminders() {
+    run(10, async {
+        let world = World::start(default_spec(), 64 << 10).await;
+        world.produce_many(20_000, JOB);
+        world.scan().await;
+        let queue = world.queue().await;
+        let hurried = queue.finish_gaps(Instant::now()).await.unwrap();
+        assert!(matches!(hurried, HandoverState::Waiting(gaps) if gaps.unchecked > 0));
+        let searched = queue.finish_gaps(far_deadline()).await.unwrap();
+        assert_eq!(searched, HandoverState::Ready(offsets(0)));
+
+        // It arrives between the two steps.
+        let reminder = world.produce(delayed(secs(600)));
+        assert_waits_for(
+            commit_handover(&world).await,
+            reminder,
+            MessageState::Delayed,
+        );
+        world.crash().await;
+        assert_waits_for(
+            commit_handover(&world).await,
+            reminder,
+            MessageState::Delayed,
+        );
+
+        sleep(secs(660)).await;
+        assert_eq!(
+            commit_handover(&world).await,
+            HandoverState::Ready(offsets(0))
         );
     });
 }

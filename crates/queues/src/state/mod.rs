@@ -118,6 +118,11 @@ impl Source {
         offset >= self.next && !self.skipped.contains(offset)
     }
 
+    /// Returns the first offset that the scan has yet to take.
+    pub(crate) fn first_unread(&self) -> i64 {
+        self.skipped.first_missing_from(self.next)
+    }
+
     /// Returns how many offsets before `end` the scan has yet to take.
     pub(crate) fn unread_before(&self, end: i64) -> u64 {
         let skipped = self.skipped.count_before(end).cast_signed();

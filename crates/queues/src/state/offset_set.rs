@@ -40,6 +40,12 @@ impl OffsetSet {
         Self(missing)
     }
 
+    pub(super) fn first_missing_from(&self, start: i64) -> i64 {
+        let end = start + self.len().cast_signed();
+        let missing = self.missing_in(start..end);
+        missing.0.min().map_or(end, u64::cast_signed)
+    }
+
     pub(crate) fn add_all(&mut self, other: &Self) {
         self.0 |= &other.0;
     }

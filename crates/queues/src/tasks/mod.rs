@@ -29,6 +29,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::engine::{Demand, Reader};
+use crate::handover::HandoverProgress;
 use crate::shared::{IDLE_TIME, Inner, Shared};
 use crate::state::Source;
 use crate::{Error, Queue};
@@ -177,11 +178,8 @@ impl Planner<'_> {
     fn check(&mut self, shared: &mut Shared) {
         let this = &*self.queue.0;
         shared.check_rights();
-        if shared
-            .handover_until
-            .is_some_and(|end| end <= Instant::now())
-        {
-            shared.handover_until = None;
+        if shared.handover.is_abandoned() {
+            shared.handover = HandoverProgress::default();
             shared.engine.handover().abandon();
         }
         if self.refreshed_at.elapsed() >= this.refresh_interval(shared) {

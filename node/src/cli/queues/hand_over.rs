@@ -49,14 +49,15 @@ async fn repeat_while_progressing(
     queue: &Queue<'_>,
     wait: Duration,
 ) -> Result<HandoverResult, Failure> {
-    let mut unfinished = None;
+    let mut left_before = None;
     let mut changed_at = Instant::now();
     loop {
         let result: HandoverResult = queue.act(&["hand-over"], &json!({})).await?;
-        if unfinished.is_some_and(|before| result.unfinished < before) {
+        let left = result.unfinished + result.unchecked;
+        if left_before.is_some_and(|before| left < before) {
             changed_at = Instant::now();
         }
-        unfinished = Some(result.unfinished);
+        left_before = Some(left);
         let due_in_ms = result
             .waiting_for
             .as_ref()
@@ -67,8 +68,8 @@ async fn repeat_while_progressing(
             return Ok(result);
         }
         show_progress(format_args!(
-            "Messages left for the workers: {}",
-            result.unfinished
+            "Messages left for the workers: {}. Records left to check: {}.",
+            result.unfinished, result.unchecked
         ));
     }
 }
@@ -89,7 +90,10 @@ fn explain(result: &HandoverResult) -> String {
         return format!("{text} Open dead letters: {count}. Redrive or discard them first.");
     }
     if result.unfinished == 0 {
-        return text + " It is still searching its backlog for delayed messages. Try again.";
+        let count = result.unchecked;
+        return format!(
+            "{text} Records that it has yet to search for delayed messages: {count}. Try again when the producers write less."
+        );
     }
     text += &format!(" Messages that must end first: {}.", result.unfinished);
     if let Some(message) = &result.waiting_for {

@@ -40,12 +40,13 @@ export function CreateQueue({ queues, group: takenOver, topics: itsTopics = [] }
         <option value="none">None: any order, in parallel</option>
       </select></label>
       ${start === 'group' && html`<p>Stop the group's consumers first. They process the records of each key in order: choose <em>By key</em> to keep that.</p>`}
+      ${start === 'group' && group && group !== name && html`<p>Under another name, the queue works beside the group. It does not notice the group's consumers, and cannot hand back to them.</p>`}
       ${exists && html`<p class="error" role="alert">This queue already exists.</p>`}
     <//>`;
 }
 
-function HandoverProgress({ name, progress: { unfinished, paused, waiting_for: slowest } }) {
-  if (!slowest) return html`<p class="faint" role="status">Checking the backlog…</p>`;
+function HandoverProgress({ name, progress: { unfinished, unchecked, paused, waiting_for: slowest } }) {
+  if (!slowest) return html`<p class="faint" role="status">Searching ${count(unchecked, 'record')} for delayed messages…</p>`;
   const due = slowest.due_in_ms == null ? '' : `, due in ${duration(slowest.due_in_ms)}`;
   return html`
     <div role="status">

@@ -51,8 +51,8 @@ pub enum Error {
     /// A replay must read all open dead letters to leave their jobs out, and could not do that in time.
     #[error("the queue has too many open dead letters for a replay")]
     TooManyDeadLetters,
-    /// The queue has a topic for which the rights of the caller were not checked. Nothing was done.
-    #[error("the queue has got another topic during the request")]
+    /// The queue may have a topic for which the rights of the caller were not checked. Nothing was done.
+    #[error("the queue was changed during the request")]
     TopicAdded,
     /// The queue's topics have no such position. The text says which ones they have.
     #[error("{0}")]

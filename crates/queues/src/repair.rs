@@ -1,9 +1,6 @@
 //! Serves the requests with which operators act on messages.
 
 use std::collections::BTreeSet;
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use sluice_types::TopicName;
@@ -157,34 +154,5 @@ impl Queue {
             self.measure().await;
         }
         self.0.lock().engine.jobs().removed_topics()
-    }
-
-    /// Runs a request for as long as the queue has only topics for which its rights were checked.
-    ///
-    /// # Errors
-    /// Those of the request, [`Error::TopicAdded`] before it has begun, and [`Error::Closed`] later.
-    pub async fn within_topics<T>(
-        &self,
-        checked: &BTreeSet<TopicName>,
-        request: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        let is_allowed = || self.0.lock().engine.spec().topics.is_subset(checked);
-        if !is_allowed() {
-            return Err(Error::TopicAdded);
-        }
-        let mut request = pin!(request);
-        let running = poll_fn(|context| {
-            if is_allowed() {
-                request.as_mut().poll(context)
-            } else {
-                Poll::Ready(Err(Error::Closed))
-            }
-        });
-        let result = running.await;
-        if is_allowed() {
-            result
-        } else {
-            Err(Error::Closed)
-        }
     }
 }

@@ -122,7 +122,7 @@ fn letter_topic(queue: &TestQueue) -> String {
 }
 
 /// Returns the name of the topic with the delivery log of a queue.
-fn log_topic(queue: &str) -> String {
+pub(crate) fn log_topic(queue: &str) -> String {
     format!(
         "__sluice-deliveries-{queue}-{:08x}",
         crc32fast::hash(queue.as_bytes())

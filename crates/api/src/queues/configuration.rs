@@ -12,7 +12,7 @@ use super::description::{QueueDescription, describe_queue};
 use super::limits::{self, MaxInFlight, Rate};
 use super::push::{self, ApiPush, PushConfiguration};
 use super::start::{self, ApiQueueStart};
-use super::{ApiQueueName, CHANGE_ERRORS, ManagedQueue, RequestedQueue};
+use super::{ApiQueueName, CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
 
 const START_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -326,7 +326,7 @@ operation! {
     effect: Delete,
     audit: DeleteQueue,
     response_type: Other,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, &[QueueNotFound, OwnerUnavailable, NoQuorum, OutcomeUnknown]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS],
     openapi: {
         operation_id = "deleteQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
@@ -338,12 +338,32 @@ async fn delete(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue.check_removed_topics(request).await?;
-
+    let name = &queue.name;
     let queues = &request.state().queues;
     let deadline = request.times().work_deadline;
-    queues
-        .delete(&queue.name, request.caller(), deadline)
-        .await?;
-    Ok(Reply::no_content())
+    loop {
+        let known = queues
+            .find_to_delete(name, request.caller(), deadline)
+            .await?;
+        match queue.check_removed_topics(request, &known).await {
+            // Only the log knows whose messages it has. Without one to delete, the request ends none.
+            Err(problem) if problem.code == Code::DeliveryLogUnusable => {
+                if queues.has_own_log(name, deadline).await? {
+                    return Err(unknown_topics(name));
+                }
+            }
+            checked => checked?,
+        }
+        if queues.delete(name, &known).await? {
+            return Ok(Reply::no_content());
+        }
+    }
+}
+
+fn unknown_topics(name: &QueueName) -> Problem {
+    let detail = format!(
+        "The delivery log cannot be used, so your rights for the topics of its messages cannot be checked. Repair the log, or first delete its topic {} in Kafka.",
+        sluice_queues::log_topic(name)
+    );
+    Problem::new(Code::DeliveryLogUnusable, detail)
 }

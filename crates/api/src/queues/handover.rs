@@ -77,11 +77,10 @@ async fn hand_over(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue.check_removed_topics(request).await?;
-
     let operations = request.state().operations();
     loop {
         let known = queue.find(request).await?;
+        queue.check_removed_topics(request, &known).await?;
         let attempt = operations.hand_queue_over(|| request.call(), &queue.name, &known);
         let result = match attempt.await? {
             Some(HandoverState::Ready(offsets)) => HandoverResult {

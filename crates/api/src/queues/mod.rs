@@ -283,36 +283,51 @@ impl RequestedQueue {
         command: C,
     ) -> Result<C::Output, Problem> {
         let known = self.find(request).await?;
+        self.send_command(request, &known, command).await
+    }
+
+    /// Does the same for a command that also acts on the messages of topics that were taken out.
+    async fn on_whole_queue<C: QueueCommand>(
+        &self,
+        request: &RequestContext,
+        command: C,
+    ) -> Result<C::Output, Problem> {
+        let known = self.find(request).await?;
+        self.check_removed_topics(request, &known).await?;
+        self.send_command(request, &known, command).await
+    }
+
+    async fn send_command<C: QueueCommand>(
+        &self,
+        request: &RequestContext,
+        known: &KnownQueue,
+        command: C,
+    ) -> Result<C::Output, Problem> {
         let operations = request.state().operations();
         Ok(operations
-            .at_owner(request.call(), (&self.name, &known), command)
+            .at_owner(request.call(), (&self.name, known), command)
             .await?)
     }
 
-    /// Checks the rights for the topics that were taken out of the queue, and may still have messages. A
-    /// request needs them if it acts on the queue as a whole.
-    async fn check_removed_topics(&self, request: &RequestContext) -> Result<(), Problem> {
+    /// Checks the rights for the topics that were taken out of the queue, and may still have messages. The
+    /// result holds only for actions on the same revision.
+    async fn check_removed_topics(
+        &self,
+        request: &RequestContext,
+        known: &KnownQueue,
+    ) -> Result<(), Problem> {
         if request.caller().principal().is_none() {
             return Ok(());
         }
-        let topics = match self.at_owner(request, commands::ListRemovedTopics).await {
-            // Such a queue has no messages, and it must be possible to delete it or to finish that.
-            Err(problem)
-                if matches!(
-                    problem.code,
-                    Code::DeliveryLogUnusable | Code::QueueNotFound
-                ) =>
-            {
-                return Ok(());
-            }
-            topics => topics?,
-        };
+        let topics = self
+            .send_command(request, known, commands::ListRemovedTopics)
+            .await?;
         if topics.is_empty() {
             return Ok(());
         }
         let spec = QueueSpec {
             topics,
-            ..QueueSpec::clone(&self.find(request).await?.spec)
+            ..QueueSpec::clone(&known.spec)
         };
         let queues = &request.state().queues;
         let deadline = request.times().work_deadline;

@@ -25,10 +25,8 @@ async fn purge(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue.check_removed_topics(request).await?;
-
     queue
-        .at_owner(request, sluice_cluster::operations::Purge)
+        .on_whole_queue(request, sluice_cluster::operations::Purge)
         .await?;
     queue.note_event(request, EventKind::QueuePurged, "purged it");
     Ok(Reply::no_content())

@@ -319,7 +319,7 @@ impl RoutedInput for ReceiveInput {
             located = located => located,
         };
         match located {
-            Ok(QueueLocation::Here(queue)) => Ok(Ok(Some(queue))),
+            Ok(QueueLocation::Here(running)) => Ok(Ok(Some(running.queue))),
             Ok(QueueLocation::At(owner)) => Err(ownership::Error::OnOtherNode(owner)),
             Ok(QueueLocation::Missing) => Ok(Ok(None)),
             Err(LocateError::Queue(error)) => Ok(Err(error.into())),

@@ -318,12 +318,10 @@ async fn stop(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue.check_removed_topics(request).await?;
-
     let id = parse_text::<ReplayId>(request.path_param("replay"));
     let id = id.map_err(|message| invalid_field("replay", message))?;
     request.note_selection(|| json!({"replay": id}));
-    let status = queue.at_owner(request, StopReplay(id)).await?;
+    let status = queue.on_whole_queue(request, StopReplay(id)).await?;
     let deed = format!("stopped the replay {}", status.id);
     queue.note_event(request, EventKind::ReplayStopped, &deed);
     Reply::json(&Replay::from(status))

@@ -34,9 +34,7 @@ async fn retry(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue.check_removed_topics(request).await?;
-
-    let retried = queue.at_owner(request, RetryNow).await?;
+    let retried = queue.on_whole_queue(request, RetryNow).await?;
     if retried > 0 {
         let deed = format!("ended the backoff of {retried} of its messages");
         queue.note_event(request, EventKind::MessagesRetried, &deed);

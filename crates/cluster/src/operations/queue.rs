@@ -1,7 +1,6 @@
 //! Sends commands to the owner of their queue. The entry node checks the rights for the queue's topics,
-//! and the owner checks that it has no others.
+//! and the owner checks that it has gained none since.
 
-use std::collections::BTreeSet;
 use std::slice;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sluice_queues::{Action, Error as QueueError, Outcome, Queue, QueueStatus, Receipt};
 use sluice_raft::QueueRevision;
 use sluice_runtime::Deadline;
-use sluice_types::{QueueName, TopicName};
+use sluice_types::QueueName;
 use tokio::time::{sleep, timeout_at};
 
 use super::{
@@ -19,7 +18,9 @@ use super::{
     RoutedOperation, TargetGone, route,
 };
 use crate::ownership::{Error, RoutedRequest};
-use crate::queues::{self, ClusterQueues, KnownQueue, LocateError, QueueLocation, StatusQuery};
+use crate::queues::{
+    self, ClusterQueues, KnownQueue, LocateError, QueueLocation, RunningQueue, StatusQuery,
+};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,20 +46,25 @@ pub trait QueueCommand: Serialize + DeserializeOwned + Sync {
 #[derive(Serialize, Deserialize)]
 pub struct AtOwner<C> {
     queue: QueueName,
-    /// The owner must know at least this revision.
+    /// The revision for which the rights of the caller were checked. The owner must know at least this one.
     revision: QueueRevision,
-    /// The topics for which the rights of the caller were checked.
-    topics: BTreeSet<TopicName>,
     command: C,
 }
 
 impl<C: QueueCommand> AtOwner<C> {
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<C::Output, QueueError> {
-        let running = self.command.run(queue, deadline);
+    async fn run(
+        &self,
+        running: &RunningQueue,
+        deadline: Deadline,
+    ) -> Result<C::Output, QueueError> {
+        let command = self.command.run(&running.queue, deadline);
         if C::NEEDS_ALL_TOPICS {
-            queue.within_topics(&self.topics, running).await
+            running
+                .revisions
+                .run_authorized(self.revision, command)
+                .await
         } else {
-            running.await
+            command.await
         }
     }
 }
@@ -222,7 +228,6 @@ impl<P: Peers> Operations<'_, P> {
             &AtOwner {
                 queue,
                 revision,
-                topics: known.spec.topics.clone(),
                 command,
             },
         )
@@ -266,7 +271,6 @@ impl<P: Peers> Operations<'_, P> {
                 &AtOwner {
                     queue,
                     revision,
-                    topics: BTreeSet::new(),
                     command: finish,
                 },
             )
@@ -325,7 +329,6 @@ impl ClusterQueues {
         let at = AtOwner {
             queue: name.clone(),
             revision: QueueRevision::default(),
-            topics: BTreeSet::new(),
             command: finish,
         };
         while !deadline.remaining().is_zero() && self.lookup(name).is_some() {
@@ -354,7 +357,7 @@ struct Commanding<'a, P, C> {
 }
 
 impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
-    type Target = Result<Queue, queues::Error>;
+    type Target = Result<RunningQueue, queues::Error>;
     type Output = Result<C::Output, CallError>;
 
     fn routed(&mut self) -> &mut RoutedRequest {

@@ -89,7 +89,7 @@ impl<P: Peers> Operations<'_, P> {
         let committing = self.at_owner(new_call(), (name, &paused), CommitHandover);
         match committing.await {
             Ok(ready @ HandoverState::Ready(_)) => {
-                let deleting = self.queues.delete_revision(name, paused.revision);
+                let deleting = self.queues.delete(name, &paused);
                 let is_deleted = deleting.await.map_err(unconfirmed)?;
                 Ok(is_deleted.then_some(ready))
             }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::definition::RunningDeletions;
 use super::owning::{Owned, QueueGauges};
-use super::{Error, LocateError, QueueAccess};
+use super::{Error, LocateError, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
 use crate::operations::AckOnDelivery;
 use crate::ownership::{self, Owner, RoutedRequest};
@@ -63,7 +63,7 @@ pub struct KnownQueue {
 
 /// Where a request for a queue is served.
 pub enum QueueLocation {
-    Here(Queue),
+    Here(RunningQueue),
     At(Owner),
     /// There is no such queue. A linearizable read has confirmed this.
     Missing,
@@ -252,7 +252,7 @@ impl ClusterQueues {
             let mut failure = None;
             // The check may have brought the registry up to date.
             match owner.or_else(|| self.owner(name)).map(|node| node.id) {
-                Some(node) if this.identity.is(&node) => match self.local(name) {
+                Some(node) if this.identity.is(&node) => match self.running(name) {
                     Some(Ok(queue)) => return Ok(QueueLocation::Here(queue)),
                     Some(Err(error)) => failure = Some(error),
                     None => this.owned.wants_check.notify_one(),

@@ -303,46 +303,56 @@ impl ClusterQueues {
         Ok(Some(KnownQueue { revision, spec }))
     }
 
-    /// Deletes a queue. Returns when there is no queue any more for clients. Its delivery log is
-    /// deleted afterwards.
+    /// Returns a queue if the caller may manage it. If it is already deleted, continues to delete its
+    /// delivery log.
     ///
     /// # Errors
-    /// [`Error::NotFound`], also for a second delete. [`Error::AccessDenied`], [`Error::NoQuorum`],
-    /// [`Error::OutcomeUnknown`], and the errors of Kafka if the caller has a Kafka user.
-    pub async fn delete(
+    /// [`Error::NotFound`], also for a second delete. [`Error::AccessDenied`], [`Error::NoQuorum`], and the
+    /// errors of Kafka if the caller has a Kafka user.
+    pub async fn find_to_delete(
         &self,
         name: &QueueName,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<KnownQueue, Error> {
         self.0.registry.catch_up().await?;
-        loop {
-            let entry = self.0.registry.queue(name);
-            let spec = match &entry.status {
-                QueueStatus::Active(spec) => spec,
-                QueueStatus::Deleting(_) => {
-                    self.complete_in_background(name, entry.revision);
-                    return Err(Error::NotFound);
-                }
-                QueueStatus::Missing => return Err(Error::NotFound),
-            };
-            self.authorize(name, spec, QueueAccess::Manage, caller, deadline)
-                .await?;
-            if self.delete_revision(name, entry.revision).await? {
-                return Ok(());
+        let QueueEntry {
+            revision, status, ..
+        } = self.0.registry.queue(name);
+        match status {
+            QueueStatus::Active(spec) => {
+                self.authorize(name, &spec, QueueAccess::Manage, caller, deadline)
+                    .await?;
+                Ok(KnownQueue { revision, spec })
             }
+            QueueStatus::Deleting(_) => {
+                self.complete_in_background(name, revision);
+                Err(Error::NotFound)
+            }
+            QueueStatus::Missing => Err(Error::NotFound),
         }
     }
 
-    /// Deletes a queue. Returns false if another change came first.
-    pub(crate) async fn delete_revision(
-        &self,
-        name: &QueueName,
-        revision: QueueRevision,
-    ) -> Result<bool, Error> {
+    /// Returns false if the delivery log of a queue is missing, or belongs to another cluster.
+    ///
+    /// # Errors
+    /// Those of Kafka.
+    pub async fn has_own_log(&self, name: &QueueName, deadline: Deadline) -> Result<bool, Error> {
+        let storage = self.storage(name);
+        let cluster = self.cluster();
+        let ask = || async { Ok(storage.has_own_log(&cluster).await?) };
+        self.with_retries(deadline, ask).await
+    }
+
+    /// Deletes a queue, and afterwards its delivery log. Returns false if another change came first. It
+    /// checks no rights.
+    ///
+    /// # Errors
+    /// [`Error::NoQuorum`] and [`Error::OutcomeUnknown`].
+    pub async fn delete(&self, name: &QueueName, known: &KnownQueue) -> Result<bool, Error> {
         let command = Command::DeleteQueue {
             name: name.clone(),
-            revision,
+            revision: known.revision,
         };
         let CommandOutcome::QueueChanged(deleting) = self.0.registry.propose(command).await? else {
             return Ok(false);

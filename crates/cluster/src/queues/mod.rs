@@ -4,6 +4,7 @@
 //! ```text
 //!   cluster_queues.rs  finds queues and their owners, and receives messages
 //!   owning.rs          opens and stops this node's queues
+//!   running.rs         applies their configurations
 //!   owner_change.rs    an operator's move of a queue to another node
 //!   definition.rs      creates, changes and deletes queues
 //!   rights.rs          who may work on a queue, view it and manage it
@@ -17,6 +18,7 @@ mod error;
 mod owner_change;
 mod owning;
 mod rights;
+mod running;
 
 pub use cluster_queues::{ClusterQueues, KnownQueue, QueueLocation, QueueResponse, Receive};
 pub use definition::{PutMode, QueueTemplate};
@@ -24,3 +26,4 @@ pub use error::{Error, LocateError};
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery};
 pub use rights::{QueueAccess, configure_rights, push_rights};
+pub use running::RunningQueue;

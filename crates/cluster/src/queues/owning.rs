@@ -10,7 +10,6 @@ use prometheus::{Gauge, IntGauge};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus, RecoveryCause};
-use sluice_raft::QueueRevision;
 use sluice_runtime::Backoff;
 use sluice_types::{QueueName, QueueSpec};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -18,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
-use super::{ClusterQueues, KnownQueue};
+use super::{ClusterQueues, RunningQueue};
 use crate::ClusterClock;
 use crate::operations::{PeerCall, Peers, ask_living_nodes};
 
@@ -69,31 +68,6 @@ struct Slot {
     task: JoinHandle<()>,
 }
 
-/// An open queue, with the revision of the last configuration that it was given.
-#[derive(Clone)]
-struct RunningQueue {
-    queue: Queue,
-    revision: Arc<Mutex<QueueRevision>>,
-}
-
-impl RunningQueue {
-    fn new(queue: Queue) -> Self {
-        Self {
-            queue,
-            revision: Arc::default(),
-        }
-    }
-
-    /// Applies a configuration, unless another request has applied this or a later one.
-    fn configure(&self, known: &KnownQueue) {
-        let mut revision = self.revision.lock();
-        if *revision < known.revision {
-            self.queue.set_spec(&known.spec);
-            *revision = known.revision;
-        }
-    }
-}
-
 impl Owned {
     pub(super) fn new(memory: Memory) -> Self {
         Self {
@@ -139,6 +113,10 @@ impl ClusterQueues {
     /// Returns a queue if it is open on this node, with its current configuration. The error says why
     /// it could not be opened.
     pub fn local(&self, name: &QueueName) -> Option<Result<Queue, Error>> {
+        Some(self.running(name)?.map(|running| running.queue))
+    }
+
+    pub(super) fn running(&self, name: &QueueName) -> Option<Result<RunningQueue, Error>> {
         let slots = self.0.owned.slots.lock();
         let slot = slots.get(name).filter(|slot| slot.stop.is_some())?;
         let running = match slot.queue.clone()? {
@@ -147,7 +125,7 @@ impl ClusterQueues {
         };
         drop(slots);
         running.configure(&self.lookup(name)?);
-        running.queue.is_open().then_some(Ok(running.queue))
+        running.queue.is_open().then_some(Ok(running))
     }
 
     /// Returns whether this node owns a queue, according to its copy of the registry.

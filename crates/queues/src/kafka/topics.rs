@@ -259,6 +259,24 @@ impl KafkaStorage {
         Ok(i32::try_from(most).ok().filter(|most| *most > default))
     }
 
+    /// Returns whether there is a delivery log that [`delete`](Self::delete) would delete.
+    ///
+    /// # Errors
+    /// Those of Kafka.
+    pub async fn has_own_log(&self, cluster: &ClusterIdentity) -> Result<bool, KafkaError> {
+        Ok(self.describe_log().await?.is_some() && !self.is_log_foreign(cluster).await?)
+    }
+
+    async fn is_log_foreign(&self, cluster: &ClusterIdentity) -> Result<bool, KafkaError> {
+        match self.find_identity().await {
+            Ok(Some(identity)) => Ok(identity.check_for_existing_queue(cluster).is_err()),
+            Ok(None) | Err(Error::Kafka(KafkaError::TopicNotFound(_))) => Ok(false),
+            Err(Error::Kafka(error)) => Err(error),
+            // Deleting the queue is how an operator gets rid of a damaged log.
+            Err(_) => Ok(false),
+        }
+    }
+
     /// Deletes the delivery log and the group of a queue, unless they belong to another cluster. A group
     /// that the queue has taken over or handed over stays.
     ///
@@ -274,16 +292,7 @@ impl KafkaStorage {
         is_deleted: impl Future<Output = Result<bool, KafkaError>>,
     ) -> Result<(), KafkaError> {
         let id = self.log_id().await?;
-        let is_foreign = match self.find_identity().await {
-            Ok(identity) => {
-                identity.is_some_and(|it| it.check_for_existing_queue(cluster).is_err())
-            }
-            Err(Error::Kafka(KafkaError::TopicNotFound(_))) => false,
-            Err(Error::Kafka(error)) => return Err(error),
-            // Deleting the queue is how an operator gets rid of a damaged log.
-            Err(_) => false,
-        };
-        if is_foreign || !is_deleted.await? {
+        if self.is_log_foreign(cluster).await? || !is_deleted.await? {
             return Ok(());
         }
         if self.is_embedded() {

@@ -131,21 +131,3 @@ fn its_replays_show_no_key_and_no_partitions() {
         assert_eq!(queue.replays()[0].selection, selection);
     });
 }
-
-#[test]
-fn a_request_does_not_reach_a_topic_that_was_added_after_its_rights_were_checked() {
-    run(5, async {
-        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
-        world.produce(JOB);
-        remove_topic(&world).await;
-        let checked = world.spec.lock().topics.clone();
-        let queue = world.queue().await;
-        let purge = || queue.within_topics(&checked, queue.purge());
-
-        let (interrupted, ()) = futures::future::join(purge(), restore_topic(&world)).await;
-
-        assert_eq!(interrupted, Err(Error::Closed));
-        assert_eq!(purge().await, Err(Error::TopicAdded));
-        assert_eq!(numbers(&world.drain(secs(5)).await), [0]);
-    });
-}

@@ -1,10 +1,12 @@
 //! Tests who may work on a queue, view it and manage it.
 
 use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::ReceiptOutcome::Confirmed;
 use sluice_tests::{AccessFile, TestKafka, TestNode, TestQueue, eventually, unique};
 
 use super::{DEADLINE, NodeWithRules, create_topic};
+use crate::queues::log_topic;
 
 #[tokio::test]
 async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
@@ -173,21 +175,22 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
     .await;
 }
 
+const OWNER_AND_MANAGER: &str = r#"
+    [role.owner]
+    read = ["shop.*", "billing.*"]
+    write = ["jobs-*"]
+    groups = ["jobs-*"]
+    manage_queues = ["jobs-*"]
+    [role.manager]
+    read = ["shop.*"]
+    manage_queues = ["jobs-*"]
+"#;
+
 #[tokio::test]
 async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_taken_out() {
     let open = create_topic("shop", 0).await;
     let secret = create_topic("billing", 1).await;
-    let rules = r#"
-        [role.owner]
-        read = ["shop.*", "billing.*"]
-        write = ["jobs-*"]
-        groups = ["jobs-*"]
-        manage_queues = ["jobs-*"]
-        [role.manager]
-        read = ["shop.*"]
-        manage_queues = ["jobs-*"]
-    "#;
-    let access = AccessFile::create(&["owner", "manager"], rules).unwrap();
+    let access = AccessFile::create(&["owner", "manager"], OWNER_AND_MANAGER).unwrap();
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.access(&access).start().await;
     let owner = TestQueue::named(
@@ -221,6 +224,7 @@ async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_ta
             .get(&format!("messages?topic={secret}&partition=0&offset=0"))
             .await,
         manager.post("messages/reject", position.clone()).await,
+        manager.post("discard", position.clone()).await,
         manager.post("cancel", position).await,
     ] {
         refused.expect_problem(422, "invalid_field");
@@ -235,5 +239,41 @@ async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_ta
     owner.configure(json!({})).await.expect(200);
     owner.ack(&owner.receive_count(1, json!({})).await).await;
     owner.configure(without_secret).await.expect(200);
+    manager.delete().await.expect(204);
+}
+
+#[tokio::test]
+async fn a_manager_cannot_delete_a_damaged_log_that_may_have_messages_of_a_denied_topic() {
+    let kafka = TestKafka::shared().await;
+    let open = create_topic("shop", 0).await;
+    let secret = create_topic("billing", 1).await;
+    let access = AccessFile::create(&["owner", "manager"], OWNER_AND_MANAGER).unwrap();
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
+    let client = access.client("owner", &node.client());
+    let owner = TestQueue::named(&client, &unique("jobs"), &[&open, &secret]);
+    let manager = owner.through(&access.client("manager", &node.client()));
+    let messages = owner.receive_count(1, json!({})).await;
+    owner.configure(json!({"topics": [open]})).await.expect(200);
+
+    let log = log_topic(owner.name());
+    let damage = TestRecord::value("unknown").key("k").partition(0);
+    kafka.produce(&log, [damage]).await.unwrap();
+    // The queue finds the record when it writes next.
+    owner.finish("release", &messages, json!({})).await;
+    eventually(DEADLINE, "the log is unusable", async || {
+        let shown = owner.describe().await.expect(200);
+        shown.text.contains("the delivery log cannot be used")
+    })
+    .await;
+
+    let refused = manager.delete().await;
+    let refused = refused.expect_problem(503, "delivery_log_unusable");
+    assert!(refused.text.contains(&log), "{}", refused.text);
+
+    kafka.delete_topic(&log).await.unwrap();
     manager.delete().await.expect(204);
 }

@@ -79,7 +79,7 @@ pub use replay::{
     ReplayId, ReplayPreview, ReplaySelection, ReplayState, ReplayStatus, ReplayedPartition,
 };
 pub use search::SearchCursor;
-pub use selector::{JobPosition, SelectedKey, Selector};
+pub use selector::{JobPosition, OffsetRange, SelectedKey, Selector};
 pub use state::TenantId;
 pub use status::{
     BlockedKey, InFlightMessage, LimitKind, QueueStatus, StuckMessage, TenantBacklog,

@@ -350,7 +350,7 @@ impl Inner {
             }
         }
         for range in ranges {
-            range.narrow_to_position(selector);
+            range.narrow_to_positions(selector);
         }
         Ok(())
     }

@@ -1,9 +1,11 @@
 //! Defines the selector, with which look-ups, cancels, replays, redrives and discards choose messages.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use sluice_formats::{filtered_key, has_key_schema};
 use sluice_kafka::Record;
-use sluice_types::{QueueSpec, Timestamp, TopicPartition};
+use sluice_types::{Offset, QueueSpec, Timestamp, TopicPartition};
 
 use crate::engine::Match;
 use crate::reason::kind_of;
@@ -26,6 +28,14 @@ impl From<Position> for JobPosition {
             timestamp: None,
         }
     }
+}
+
+/// Consecutive positions in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffsetRange {
+    pub first: Position,
+    /// The first offset after them.
+    pub until: Offset,
 }
 
 /// A record key, as a request names it.
@@ -53,6 +63,8 @@ impl SelectedKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selector {
     pub job: Option<JobPosition>,
+    /// It is ignored if there is a `job`.
+    pub range: Option<OffsetRange>,
     pub key: Option<SelectedKey>,
     /// The value of the queue's tenant header.
     pub tenant: Option<String>,
@@ -79,9 +91,27 @@ impl Selector {
         self.key.is_some() || self.tenant.is_some()
     }
 
+    /// Returns the position of its job, or the first of its range.
+    pub fn first_position(&self) -> Option<&Position> {
+        let of_job = self.job.as_ref().map(|job| &job.position);
+        of_job.or(self.range.as_ref().map(|range| &range.first))
+    }
+
+    /// Returns the offsets that it can select in a partition.
+    pub(crate) fn offsets_in(&self, at: &TopicPartition) -> Range<i64> {
+        let Some(first) = self.first_position() else {
+            return 0..i64::MAX;
+        };
+        let start = first.offset.get();
+        match (&self.job, &self.range) {
+            _ if first.at != *at => 0..0,
+            (None, Some(range)) => start..range.until.get(),
+            _ => start..start.saturating_add(1),
+        }
+    }
+
     pub(crate) fn matches_position(&self, at: &TopicPartition, offset: i64) -> bool {
-        let position = self.job.as_ref().map(|job| &job.position);
-        position.is_none_or(|position| position.offset.get() == offset && position.at == *at)
+        self.offsets_in(at).contains(&offset)
     }
 
     /// A record without a timestamp, for which Kafka has -1, is in no range.
@@ -157,16 +187,21 @@ impl Inner {
         if selector.tenant.is_some() && engine.spec().tenant_header.is_none() {
             return Err(Error::NoTenants);
         }
-        if let Some(job) = &selector.job {
-            engine.jobs().at(&job.position)?;
+        if let Some(position) = selector.first_position() {
+            engine.jobs().at(position)?;
         }
         Ok(())
     }
 
-    /// Does the same, and also refuses an ambiguous position.
+    /// Does the same, and also refuses an ambiguous position without a time.
     pub(crate) fn check_selector_of_action(&self, selector: &Selector) -> Result<(), Error> {
         if let Some(job) = &selector.job {
             self.lock().engine.jobs().for_action(job)?;
+        } else if let Some(range) = &selector.range
+            && selector.from.is_none()
+            && selector.until.is_none()
+        {
+            self.lock().engine.jobs().check_unambiguous(range)?;
         }
         self.check_selector(selector)
     }

@@ -34,7 +34,7 @@ NUMBERS = itertools.count()
 # The ends of the paths that take the position of a message, or a key.
 MESSAGE_PATHS = ("/cancel", "{queue}/messages", "/messages/run", "/messages/take-back", "/messages/reject")
 SELECTOR_PATHS = (*MESSAGE_PATHS, "/redrive", "/discard", "/replay", "/dead-letters", "/dead-letters/reasons")
-POSITION_FIELDS = {"topic", "partition", "offset", "timestamp"}
+POSITION_FIELDS = {"topic", "partition", "offset", "until_offset", "timestamp"}
 CONDITION_FIELDS = {"key", "key_base64", "tenant", "state", "reason", "kind", "from", "until"}
 SELECTOR_FIELDS = POSITION_FIELDS | CONDITION_FIELDS | {"all", "after"}
 

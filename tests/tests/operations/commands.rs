@@ -375,6 +375,8 @@ async fn the_messages_of_a_queue_are_found_redriven_and_replayed() {
         .expect(&command("dead-letters", "--limit 1"), 0, "damaged")
         .await;
 
+    let range = command("discard", &format!("{first} --until-offset 2"));
+    shell.expect(&range, 64, "(number: 2)").await;
     let discard = command("discard", "--reason late");
     shell.expect(&discard, 64, "(number: 1)").await;
     shell

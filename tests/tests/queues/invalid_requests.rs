@@ -85,6 +85,12 @@ async fn all_errors_are_reported_at_once() {
             json!({"key": "k", "state": "dead"}),
             &["state"],
         ),
+        (
+            Method::POST,
+            "q/cancel",
+            json!({"offset": 5, "until_offset": 5, "timestamp": 1}),
+            &["partition", "timestamp", "topic", "until_offset"],
+        ),
         (Method::POST, "q/replay", json!({}), &["all"]),
         (
             Method::POST,

@@ -15,7 +15,7 @@ operation! {
     /// Cancels the selected unfinished messages, such as the reminders of a key or the import of a tenant.
     ///
     /// The queue does not deliver them any more, unless they are in flight. Their records stay in their topics.
-    /// Without a position or a key, it needs the right to manage the queue.
+    /// Unless it selects one position or a key, it needs the right to manage the queue.
     CANCEL: POST "/api/queues/{queue}/cancel" => serve_here(cancel),
     effect: WriteOnce,
     audit: CancelMessage,

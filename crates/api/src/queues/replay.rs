@@ -89,7 +89,7 @@ choice! {
 
 /// A replay and its progress. Times are milliseconds since 1970-01-01 UTC.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "records": 1200, "lost": 0, "left_out": null, "next": null, "note": null, "remaining": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
+#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "records": 1200, "lost": 0, "left_out": null, "next": null, "note": null, "remaining": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
 pub struct Replay {
     pub id: String,
     pub state: ApiReplayState,
@@ -111,6 +111,9 @@ pub struct Replay {
     /// `null` as for `key`.
     #[schema(required)]
     pub position: Option<RecordPosition>,
+    /// The end of the range that begins at `position`; `null` as for `key`.
+    #[schema(required)]
+    pub until_offset: Option<i64>,
     pub include_delayed: bool,
     pub include_cancelled: bool,
     /// `null` in a preview.
@@ -183,8 +186,9 @@ impl From<ReplayStatus> for Replay {
                 Some(SelectedKey::Bytes(bytes)) => Some(STANDARD.encode(bytes)),
                 _ => None,
             },
+            position: selector.first_position().cloned().map(RecordPosition::from),
+            until_offset: selector.range.map(|range| range.until.get()),
             tenant: selector.tenant,
-            position: selector.job.map(|job| job.position.into()),
             include_delayed: status.selection.includes_delayed,
             include_cancelled: status.selection.includes_cancelled,
             started_at: status.started_at.map(Timestamp::as_millis),

@@ -34,13 +34,15 @@ macro_rules! with_selector {
         #[deserr(error = FieldErrors)]
         $(#[$($attribute)*])*
         struct $name {
-            /// The topic to which one message was produced. Needs `partition` and `offset`, and excludes
-            /// the other conditions.
+            /// The topic to which one message was produced. Needs `partition` and `offset`. Without
+            /// `until_offset`, it excludes the other conditions.
             topic: Option<ApiTopicName>,
             /// The partition of that message.
             partition: Option<$partition>,
             /// The offset of that message.
             offset: Option<$offset>,
+            /// Selects all messages of that partition from `offset` up to this one, which is not included.
+            until_offset: Option<$offset>,
             /// The timestamp of that message, in milliseconds since 1970-01-01 UTC. Actions need it if
             /// another record has had the position, for example before the topic was created again.
             timestamp: Option<super::selector::RecordTime>,
@@ -67,14 +69,26 @@ macro_rules! with_selector {
 
         impl $name {
             fn take_selector(&mut self) -> sluice_queues::Selector {
-                let job = match (self.topic.take(), self.partition.take(), self.offset.take()) {
-                    (Some(topic), Some(partition), Some(offset)) => Some(
-                        super::selector::job_position(topic, partition.0, offset.0, self.timestamp),
-                    ),
-                    _ => None,
-                };
+                let mut job = None;
+                let mut range = None;
+                if let Some(topic) = self.topic.take()
+                    && let Some(partition) = self.partition.take()
+                    && let Some(offset) = self.offset.take()
+                {
+                    let first =
+                        super::selector::job_position(topic, partition.0, offset.0, self.timestamp);
+                    if let Some(until) = self.until_offset.take() {
+                        range = Some(sluice_queues::OffsetRange {
+                            first: first.position,
+                            until: until.0,
+                        });
+                    } else {
+                        job = Some(first);
+                    }
+                }
                 sluice_queues::Selector {
                     job,
+                    range,
                     key: super::selector::selected_key(self.key.take(), self.key_base64.take()),
                     tenant: self.tenant.take().map(|tenant| tenant.0),
                     from: self.from.take().and_then(|from| from.0),
@@ -90,6 +104,11 @@ macro_rules! with_selector {
 }
 pub(super) use with_selector;
 
+/// Reads a number, or its text in a query.
+pub(super) fn integer(value: &Value) -> Option<i64> {
+    value.as_i64().or_else(|| value.as_str()?.parse().ok())
+}
+
 /// The timestamp of a record, as a number or as the text of a query.
 #[derive(Clone, Copy, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
@@ -101,8 +120,7 @@ inline_schema!(
 
 impl RecordTime {
     fn parse(value: &Value) -> Result<Self, String> {
-        let millis = value.as_i64().or_else(|| value.as_str()?.parse().ok());
-        millis
+        integer(value)
             .map(Self)
             .ok_or_else(|| must_be("milliseconds since 1970", value))
     }
@@ -146,7 +164,9 @@ pub(super) fn job_position(
 }
 
 fn has_position<T: RequestType>(fields: &Fields<T>) -> bool {
-    fields.has("timestamp") || POSITION_FIELDS.iter().any(|name| fields.has(name))
+    fields.has("timestamp")
+        || fields.has("until_offset")
+        || POSITION_FIELDS.iter().any(|name| fields.has(name))
 }
 
 /// Adds the errors that concern several fields of a selector.
@@ -161,6 +181,10 @@ pub(super) fn check_selector<T: RequestType>(fields: &mut Fields<T>) {
     for name in POSITION_FIELDS {
         fields.require(name);
     }
+    if fields.has("until_offset") {
+        check_offset_range(fields);
+        return;
+    }
     for name in CONDITION_FIELDS {
         if fields.has(name) {
             fields.add_error(name, "cannot be used together with a position");
@@ -168,10 +192,27 @@ pub(super) fn check_selector<T: RequestType>(fields: &mut Fields<T>) {
     }
 }
 
+fn check_offset_range<T: RequestType>(fields: &mut Fields<T>) {
+    if fields.has("timestamp") {
+        fields.add_error(
+            "timestamp",
+            "cannot be used together with until_offset: use from and until",
+        );
+    }
+    let first = fields.value("offset").and_then(integer);
+    let until = fields.value("until_offset").and_then(integer);
+    if first
+        .zip(until)
+        .is_some_and(|(first, until)| until <= first)
+    {
+        fields.add_error("until_offset", "must be greater than offset");
+    }
+}
+
 /// Refuses an action that selects by nothing, or only by a state or a time, unless it asks for `all`. An unset
 /// variable leaves out a key or a tenant, and must not widen the action to all of them.
 pub(super) fn check_scope(selector: &Selector, is_all: bool) -> Result<(), Problem> {
-    let is_specific = selector.job.is_some()
+    let is_specific = selector.first_position().is_some()
         || selector.key.is_some()
         || selector.tenant.is_some()
         || selector.reason.is_some()
@@ -196,6 +237,10 @@ pub(super) fn for_audit(selector: &Selector, is_dry_run: bool) -> Value {
             "state": selector.state.map(super::messages::ApiMessageState),
         }),
     };
+    if let Some(range) = &selector.range {
+        shown["position"] = json!(super::search::RecordPosition::from(range.first.clone()));
+        shown["until_offset"] = json!(range.until);
+    }
     shown["dry_run"] = json!(is_dry_run);
     shown
 }
@@ -207,6 +252,7 @@ pub(super) fn for_event(selector: &Selector) -> String {
         return format!("at {}/{}/{offset}", at.topic, at.partition);
     }
     let conditions = [
+        selector.range.is_some().then_some("offset"),
         selector.key.is_some().then_some("key"),
         selector.tenant.is_some().then_some("tenant"),
         (selector.reason.is_some() || selector.kind.is_some()).then_some("error"),

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::selector::integer;
 use crate::prelude::*;
 
 const EXPECTED: &str =
@@ -65,8 +66,7 @@ fn parse_bound(value: &Value, unbounded: &str) -> Result<Option<Timestamp>, Stri
 }
 
 fn parse_time(value: &Value) -> Option<Timestamp> {
-    let millis = value.as_i64().or_else(|| value.as_str()?.parse().ok());
-    match millis {
+    match integer(value) {
         Some(millis) if millis < 0 || PROBABLY_SECONDS.contains(&millis) => None,
         Some(millis) => Some(Timestamp::from_millis(millis)),
         None => Timestamp::parse_rfc3339(value.as_str()?),

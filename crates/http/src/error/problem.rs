@@ -661,7 +661,9 @@ impl From<sluice_queues::Error> for Problem {
             ),
             Error::TopicAdded => Self::new(Code::OwnerUnavailable, to_sentence(&error.to_string())),
             Error::AmbiguousPosition(_) => {
-                let detail = format!("{error}, so add the timestamp of the record");
+                let detail = format!(
+                    "{error}, so add the timestamp of the record, or from or until for a range of offsets"
+                );
                 Self::new(Code::AmbiguousPosition, to_sentence(&detail))
             }
         }

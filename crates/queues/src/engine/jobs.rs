@@ -9,7 +9,7 @@ use sluice_types::{Offset, TopicName, TopicPartition};
 
 use super::view::QueueView;
 use crate::state::{Ending, Id, MessageMeta, Source, SourceId, SourceKind};
-use crate::{Error, JobPosition, MessageState, Position};
+use crate::{Error, JobPosition, MessageState, OffsetRange, Position};
 
 /// The queries about jobs.
 #[derive(Clone, Copy)]
@@ -100,6 +100,25 @@ impl<'a> Jobs<'a> {
             return Err(Error::AmbiguousPosition(job.position.clone()));
         }
         Ok(jobs)
+    }
+
+    /// Refuses a range with a position that several jobs have had.
+    pub(crate) fn check_unambiguous(self, range: &OffsetRange) -> Result<(), Error> {
+        let at = &range.first.at;
+        // The offsets that a source shares with its successor begin where it was replaced.
+        let replaced = self
+            .sources_of(at)
+            .filter_map(|(_, source)| Offset::new(source.replaced_from?).ok());
+        for offset in replaced.filter(|offset| *offset < range.until) {
+            let position = Position {
+                at: at.clone(),
+                offset: offset.max(range.first.offset),
+            };
+            if self.at(&position).is_ok_and(|jobs| jobs.len() > 1) {
+                return Err(Error::AmbiguousPosition(position));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn ending(self, job: Id) -> Option<Ending> {

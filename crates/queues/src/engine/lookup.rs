@@ -310,7 +310,7 @@ impl<'a> Lookup<'a> {
             if range.source == first.source {
                 range.offsets.start = range.offsets.start.max(first.offset);
             }
-            range.narrow_to_position(selector);
+            range.narrow_to_positions(selector);
         }
         ranges.retain(|range| range.source >= first.source && !range.offsets.is_empty());
         ranges.into_iter().min_by_key(|range| range.source)

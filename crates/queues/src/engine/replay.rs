@@ -180,6 +180,7 @@ impl<'a> Replays<'a> {
         if self.is_hidden(replay) {
             let selector = &mut status.selection.selector;
             selector.job = None;
+            selector.range = None;
             selector.key = None;
             selector.tenant = None;
         }
@@ -251,8 +252,8 @@ impl<'a> Replays<'a> {
         };
         for range in ranges {
             let first = queue.sources.partition(range.source).first;
-            let has_deleted = match &selection.selector.job {
-                Some(job) => job.position.at == range.at && job.position.offset.get() < first,
+            let has_deleted = match selection.selector.first_position() {
+                Some(position) => position.at == range.at && position.offset.get() < first,
                 None => first > 0 && first >= range.offsets.start,
             };
             let scanned = queue.state.sources[&range.source].next;

@@ -24,14 +24,13 @@ pub(crate) struct SourceRange {
 }
 
 impl SourceRange {
-    /// Keeps at most one offset, if a selector has a position.
-    pub(crate) fn narrow_to_position(&mut self, selector: &Selector) {
-        let Some(job) = &selector.job else {
-            return;
-        };
-        let offset = job.position.offset.get();
-        if job.position.at == self.at && self.offsets.contains(&offset) {
-            self.offsets = offset..offset + 1;
+    /// Keeps the offsets that are in the position or the range of a selector.
+    pub(crate) fn narrow_to_positions(&mut self, selector: &Selector) {
+        let selected = selector.offsets_in(&self.at);
+        let start = self.offsets.start.max(selected.start);
+        let end = self.offsets.end.min(selected.end);
+        if start < end {
+            self.offsets = start..end;
         } else {
             self.offsets.start = self.offsets.end;
         }

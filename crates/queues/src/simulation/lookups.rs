@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 use super::*;
 use crate::MessageState::{Acknowledged, Dead, Delayed, Waiting};
 use crate::search::FETCH_BYTES;
-use crate::{InspectedMessage, Intervention, JobPosition, MessageState, PageRequest};
+use crate::{InspectedMessage, Intervention, JobPosition, MessageState, OffsetRange, PageRequest};
 
 /// Follows a search to its end. Returns the messages by offset, and the number of requests.
 pub(super) async fn search(
@@ -291,6 +291,39 @@ fn a_position_that_two_jobs_have_had_needs_a_timestamp() {
         assert_eq!(queue.cancel(&reminder).await, Ok(Cancelled::Cancelled));
         assert_eq!(queue.cancel(&reminder).await, Ok(Cancelled::Ended));
         assert_eq!(numbers(&world.drain(secs(200)).await), [1]);
+    });
+}
+
+#[test]
+fn a_range_with_a_position_that_two_jobs_have_had_needs_a_time() {
+    run(7, async {
+        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
+        world.produce_many(2, delayed(secs(100)));
+        world.scan().await;
+        sleep(secs(10)).await;
+        world.broker.recreate(TOPIC);
+        let recreated_at = world.broker.now();
+        world.produce_many(5, JOB);
+        let offsets = |first, until| Selector {
+            range: Some(OffsetRange {
+                first: position(first),
+                until: Offset::new(until).unwrap(),
+            }),
+            ..Selector::default()
+        };
+
+        let queue = world.queue().await;
+        let refused = queue
+            .cancel_selected(&bulk(&offsets(1, 4)), far_deadline())
+            .await;
+        assert_eq!(refused, Err(Error::AmbiguousPosition(position(1))));
+        assert_eq!(world.cancel_selected(bulk(&offsets(2, 4))).await, 2);
+        let in_new_topic = Selector {
+            from: Some(recreated_at),
+            ..offsets(0, 2)
+        };
+        assert_eq!(world.cancel_selected(bulk(&in_new_topic)).await, 2);
+        assert_eq!(numbers(&world.drain(secs(200)).await), [0, 1, 6]);
     });
 }
 

@@ -1,5 +1,5 @@
 //! Compares every count and state that look-ups and repairs report with a model, in random runs with
-//! skewed timestamps, keys in several encodings, deleted records and crashes.
+//! two topics of two partitions, skewed timestamps, keys in several encodings, deleted records and crashes.
 //!
 //! One step follows the other, so the model knows each result exactly. `random.rs` has the races.
 
@@ -10,10 +10,12 @@ use sluice_types::Timestamp;
 use super::lookups::search;
 use super::*;
 use crate::MessageState::{self, Acknowledged, Dead, Delayed, Discarded, Lost, Retrying, Waiting};
-use crate::{ReplaySelection, ReplayState, SelectedKey};
+use crate::{OffsetRange, ReplaySelection, ReplayState, SelectedKey};
 
 /// Longer than any run.
 const LONG: Duration = Duration::from_secs(30 * 24 * 3_600);
+const TOPICS: [&str; 2] = [TOPIC, kafka::OTHER_TOPIC];
+const PARTITIONS: i32 = 2;
 const MAX_SKEW_MS: i64 = 1_800_000;
 
 /// The way by which an unfinished job has entered the queue.
@@ -24,9 +26,10 @@ enum Path {
     Replayed { before: MessageState },
 }
 
-/// A job in the first partition. Its offset is its index.
+/// A job. Its index is its [number](number_of).
 #[derive(Debug)]
 struct ModelJob {
+    position: Position,
     key: String,
     tenant: String,
     timestamp: Timestamp,
@@ -53,6 +56,11 @@ impl ModelJob {
             || (matches!(self.state, Discarded | Acknowledged) && self.has_dead_letter)
     }
 
+    fn is_in(&self, range: &OffsetRange) -> bool {
+        self.position.at == range.first.at
+            && (range.first.offset..range.until).contains(&self.position.offset)
+    }
+
     fn matches(&self, selector: &Selector) -> bool {
         let reason = self.reason.as_deref().unwrap_or_default();
         selector
@@ -63,6 +71,14 @@ impl ModelJob {
                 .tenant
                 .as_ref()
                 .is_none_or(|tenant| *tenant == self.tenant)
+            && selector
+                .job
+                .as_ref()
+                .is_none_or(|job| job.position == self.position)
+            && selector
+                .range
+                .as_ref()
+                .is_none_or(|range| self.is_in(range))
             && selector.from.is_none_or(|from| from <= self.timestamp)
             && selector.until.is_none_or(|until| self.timestamp < until)
             && selector
@@ -102,11 +118,32 @@ impl Run {
         Timestamp::from_millis(self.world.broker.now().as_millis() + skew)
     }
 
+    fn random_position(&self) -> Position {
+        fastrand::choice(&self.jobs).unwrap().position.clone()
+    }
+
+    fn random_range(&self) -> OffsetRange {
+        let first = self.random_position();
+        let until = Offset::new(first.offset.get() + fastrand::i64(1..20)).unwrap();
+        OffsetRange { first, until }
+    }
+
+    fn index_of(&self, position: &Position) -> usize {
+        self.jobs
+            .iter()
+            .position(|job| job.position == *position)
+            .unwrap()
+    }
+
     fn random_selector(&self) -> Selector {
         if chance(6) {
-            return at_position(fastrand::usize(..self.jobs.len()) as i64);
+            return Selector {
+                job: Some(self.random_position().into()),
+                ..Selector::default()
+            };
         }
         Selector {
+            range: chance(4).then(|| self.random_range()),
             key: chance(3).then(|| SelectedKey::Text(fastrand::u32(..3).to_string())),
             tenant: chance(3).then(|| fastrand::u32(..2).to_string()),
             from: chance(3).then(|| self.random_time()),
@@ -124,13 +161,9 @@ impl Run {
 
     /// Returns the indexes of the selected jobs that meet a further condition.
     fn selected(&self, selector: &Selector, condition: impl Fn(&ModelJob) -> bool) -> Vec<usize> {
-        let offset = selector
-            .job
-            .as_ref()
-            .map(|job| job.position.offset.get() as usize);
         let is_selected = |index: &usize| {
             let job = &self.jobs[*index];
-            offset.is_none_or(|offset| offset == *index) && job.matches(selector) && condition(job)
+            job.matches(selector) && condition(job)
         };
         (0..self.jobs.len()).filter(is_selected).collect()
     }
@@ -146,6 +179,8 @@ impl Run {
             let has_delay = chance(2);
             let delay = if has_delay { LONG } else { Duration::ZERO };
             let mut record = self.world.new_record(Job {
+                topic: fastrand::choice(TOPICS).unwrap(),
+                partition: fastrand::i32(0..PARTITIONS),
                 delay,
                 ..of_tenant(tenant)
             });
@@ -157,8 +192,10 @@ impl Run {
             };
             record.key = Some(encoded.into());
             let timestamp = self.random_time();
-            self.world.broker.append_at(record, timestamp);
+            let at = record.to.clone();
+            let offset = Offset::new(self.world.broker.append_at(record, timestamp)).unwrap();
             self.jobs.push(ModelJob {
+                position: Position { at, offset },
                 key: key.to_string(),
                 tenant: tenant.to_string(),
                 timestamp,
@@ -218,8 +255,9 @@ impl Run {
 
     async fn cancel_one(&mut self) {
         let index = fastrand::usize(..self.jobs.len());
-        let result = self.world.cancel(index as i64).await;
         let job = &mut self.jobs[index];
+        let queue = self.world.queue().await;
+        let result = queue.cancel(&job.position.clone().into()).await.unwrap();
         assert_eq!(
             result == Cancelled::Cancelled,
             job.is_unfinished(),
@@ -292,13 +330,14 @@ impl Run {
 
     /// Delayed and retrying jobs outlive their records, because they have copies.
     async fn delete_records(&mut self) {
-        let end = fastrand::usize(..self.jobs.len());
-        self.world
-            .broker
-            .delete_records(&partition(TOPIC, 0), end as i64);
+        let end = self.random_position();
+        self.world.broker.delete_records(&end.at, end.offset.get());
         // Otherwise the cache may still have them.
         self.world.crash().await;
-        for job in &mut self.jobs[..end] {
+        for job in &mut self.jobs {
+            if job.position.at != end.at || job.position.offset >= end.offset {
+                continue;
+            }
             job.is_in_topic = false;
             if job.state == Waiting && job.path != Path::Redriven {
                 self.lost += 1;
@@ -309,10 +348,11 @@ impl Run {
     }
 
     async fn delete_dead_letters(&mut self) {
-        let at = partition(DEAD_LETTERS, 0);
-        self.world
-            .broker
-            .delete_records(&at, self.world.broker.end_of(&at));
+        let broker = &self.world.broker;
+        for number in 0..PARTITIONS {
+            let at = partition(DEAD_LETTERS, number);
+            broker.delete_records(&at, broker.end_of(&at));
+        }
         self.world.crash().await;
         for job in &mut self.jobs {
             job.has_dead_letter = false;
@@ -327,11 +367,12 @@ impl Run {
         let expected = self.selected(selector, |job| selector.job.is_some() || job.can_be_found());
         let expected = expected
             .into_iter()
-            .map(|index| (index as i64, self.jobs[index].state));
-        let (found, _) = search(&self.world, selector, fastrand::usize(10..100)).await;
+            .map(|index| (index, self.jobs[index].state));
+        let (mut found, _) = search(&self.world, selector, fastrand::usize(10..100)).await;
+        found.sort_by_cached_key(|message| self.index_of(&message.position));
         let found = found
             .iter()
-            .map(|message| (message.position.offset.get(), message.state));
+            .map(|message| (self.index_of(&message.position), message.state));
         assert_eq!(
             Vec::from_iter(found),
             Vec::from_iter(expected),
@@ -353,8 +394,11 @@ impl Run {
         assert_eq!(status.lost, self.lost);
         assert_eq!(status.lost_ms.is_some(), self.lost > 0);
         for stuck in status.stuck {
-            assert_eq!(stuck.topic.as_str(), TOPIC);
-            assert_eq!(self.jobs[stuck.offset as usize].state, Retrying);
+            let position = Position {
+                at: partition(stuck.topic.as_str(), stuck.partition.get()),
+                offset: Offset::new(stuck.offset).unwrap(),
+            };
+            assert_eq!(self.jobs[self.index_of(&position)].state, Retrying);
         }
     }
 
@@ -402,6 +446,7 @@ impl Run {
 
 async fn simulate() {
     let spec = QueueSpec {
+        topics: TOPICS.map(|topic| topic.parse().unwrap()).into(),
         alert_after_ms: 1_000,
         ..spec(QueueOrder::None)
     };

@@ -159,7 +159,7 @@ pub(super) async fn redrive(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), 
 
 pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
     let mut body = args.body();
-    if args.selector.position.is_none() && !args.yes && !args.dry_run {
+    if !args.selector.is_one_position() && !args.yes && !args.dry_run {
         // Those that arrive during the question are not in its number.
         let counts = count_reasons(queue, &args.selector).await?;
         body["dead_before"] = json!(counts.last_at.map(|last| last + 1));
@@ -181,7 +181,7 @@ fn report(
 ) -> Result<(), Failure> {
     let text = args.summary("Dead letters", participle, result.count());
     queue.client.print(result, &text);
-    if args.selector.position.is_some() && result.count() == 0 {
+    if args.selector.is_one_position() && result.count() == 0 {
         let message = format!("The message is not an open dead letter that can be {participle}.");
         return Err(Failure::new(EXIT_REFUSED, message));
     }

@@ -127,7 +127,7 @@ pub(super) async fn search(queue: &Queue<'_>, args: &SearchArgs) -> Result<(), F
         text += &format!("\n{}\n", plain(record.get()));
     }
     if let Some(oldest) = page.searched.back_to
-        && args.selector.position.is_none()
+        && !args.selector.is_one_position()
     {
         let records = page.searched.records;
         text += &format!(

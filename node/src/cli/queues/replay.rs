@@ -107,6 +107,7 @@ async fn warn_of_overlaps(queue: &Queue<'_>, preview: &Replay) -> Result<(), Fai
         let has_same_conditions = earlier.key == preview.key
             && earlier.key_base64 == preview.key_base64
             && earlier.tenant == preview.tenant
+            && earlier.until_offset == preview.until_offset
             && json!(earlier.position) == json!(preview.position);
         if has_same_conditions
             && begins_before_end(earlier, preview)
@@ -150,6 +151,14 @@ fn range(replay: &Replay) -> String {
     format!("{from} until {until}")
 }
 
+fn positions(replay: &Replay) -> Option<String> {
+    let first = replay.position.as_ref()?;
+    Some(match replay.until_offset {
+        Some(until) => format!("{first} until {until}"),
+        None => first.to_string(),
+    })
+}
+
 fn progress(replay: &Replay) -> String {
     let records = replay.records;
     // Stopping ends the remaining messages, so they can no longer be told from those that were replayed.
@@ -176,9 +185,7 @@ fn replays_table(replays: &[Replay]) -> String {
         .text("RANGE", range)
         .text("KEY", |row| row.key.as_ref().or(row.key_base64.as_ref()))
         .text("TENANT", |row| &row.tenant)
-        .text("POSITION", |row| {
-            row.position.as_ref().map(ToString::to_string)
-        })
+        .text("POSITION", positions)
         .render()
 }
 

@@ -40,7 +40,10 @@ pub(super) struct Selector {
     /// Only the message at TOPIC/PARTITION/OFFSET, such as orders/0/17
     #[arg(value_parser = Position::parse)]
     #[serde(flatten)]
-    pub(super) position: Option<Position>,
+    position: Option<Position>,
+    /// All messages from that position up to this offset, which is not included
+    #[arg(long, value_name = "OFFSET", requires = "position")]
+    until_offset: Option<u64>,
     /// The timestamp of its record, if several have had that position
     #[arg(long, value_name = "MILLISECONDS", requires = "position")]
     timestamp: Option<i64>,
@@ -66,6 +69,12 @@ pub(super) struct Selector {
     /// Only messages with this kind of reason, as dead-letters lists it
     #[arg(long, value_name = "TEXT")]
     kind: Option<String>,
+}
+
+impl Selector {
+    pub(super) fn is_one_position(&self) -> bool {
+        self.position.is_some() && self.until_offset.is_none()
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -169,7 +178,7 @@ impl ActionArgs {
         if self.dry_run {
             return queue.preview(action, &body).await;
         }
-        if self.selector.position.is_none() && !self.yes {
+        if !self.selector.is_one_position() && !self.yes {
             let preview: T = queue.preview(action, &body).await?;
             if preview.count() == 0 {
                 return Ok(preview);

@@ -121,8 +121,10 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
         queue.get("messages?key=k").await.expect(200);
     }
     worker.post("cancel", json!({"key": "k"})).await.expect(200);
-    let refused = worker.post("cancel", json!({"all": true})).await;
-    assert_eq!(missing(refused), json!([manage]));
+    let range = json!({"topic": topic, "partition": 0, "offset": 0, "until_offset": 9});
+    for many in [json!({"all": true}), range] {
+        assert_eq!(missing(worker.post("cancel", many).await), json!([manage]));
+    }
     let refused = scaler.get("dead-letters").await;
     assert_eq!(missing(refused), json!([{"groups": name}]));
     let replay = json!({"from": "earliest", "until": "latest", "key": "secret-key"});
@@ -218,6 +220,7 @@ async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_ta
         let problem = refused.expect_problem(403, "access_denied");
         assert_eq!(problem["missing"], json!([{"read": secret}]));
     }
+    let range = json!({"topic": secret, "partition": 0, "offset": 0, "until_offset": 9});
     let position = json!({"topic": secret, "partition": 0, "offset": 0});
     for refused in [
         manager
@@ -226,6 +229,7 @@ async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_ta
         manager.post("messages/reject", position.clone()).await,
         manager.post("discard", position.clone()).await,
         manager.post("cancel", position).await,
+        manager.post("cancel", range).await,
     ] {
         refused.expect_problem(422, "invalid_field");
     }

@@ -13,8 +13,9 @@ const done = ({ records, remaining }) => Math.max(0, records - remaining);
 /** A replay reads to the end of the log, so its offsets are no count of messages. Stopping ends all that remain. */
 const progress = replay => (replay.state.startsWith('stop') ? null : `${Math.floor((100 * done(replay)) / (replay.records || 1))} %`);
 
-function conditions({ key, key_base64, tenant, position: at }) {
-  const all = [key != null && `key ${key}`, key_base64 && `key ${key_base64} (base64)`, tenant != null && `tenant ${tenant}`, at && position(at)];
+function conditions({ key, key_base64, tenant, position: at, until_offset }) {
+  const positions = at && (until_offset == null ? position(at) : `${position(at)} until ${until_offset}`);
+  const all = [key != null && `key ${key}`, key_base64 && `key ${key_base64} (base64)`, tenant != null && `tenant ${tenant}`, positions];
   return all.filter(Boolean).join(', ') || null;
 }
 

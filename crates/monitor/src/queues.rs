@@ -79,7 +79,7 @@ impl CheckedQueue {
             .is_some_and(|ms| ms < NEW_DEAD_LETTER_MS.cast_unsigned())
         {
             let detail = format!(
-                "Kafka has deleted {} that it had yet to deliver, replay or redrive.",
+                "Kafka has deleted {} that it had yet to deliver, redrive, or search for a replay.",
                 counted(status.lost, "record")
             );
             found.push(warning(AlertKind::MessagesLost, detail));

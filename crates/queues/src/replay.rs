@@ -87,7 +87,7 @@ pub enum ReplayState {
     /// It was stopped, but messages that workers had then are unfinished.
     Stopping,
     Stopped,
-    /// It has ended, but Kafka has deleted records before it could deliver them.
+    /// It has ended, but Kafka has deleted records before it could read or deliver them.
     Incomplete,
     Finished,
 }
@@ -110,11 +110,11 @@ pub struct ReplayStatus {
     /// `None` in a preview.
     pub started_at: Option<Timestamp>,
     /// How many offsets it reads.
-    pub records: u64,
-    /// How many of them Kafka has deleted before they were delivered.
-    pub lost: u64,
-    /// How many of `records` are not read or not finished.
-    pub remaining: u64,
+    pub offsets: u64,
+    /// How many of them Kafka has deleted before they were read or delivered.
+    pub deleted_offsets: u64,
+    /// How many of `offsets` are not read or not finished.
+    pub remaining_offsets: u64,
     pub preview: Option<ReplayPreview>,
     /// Whether an earlier request has started it.
     pub is_repeated: bool,

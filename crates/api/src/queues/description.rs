@@ -51,7 +51,8 @@ pub struct QueueDescription {
     /// How many messages wait for their `delay_ms`; `null` as for `node`.
     #[schema(value_type = Option<i64>, required, minimum = 0)]
     pub delayed: Option<u64>,
-    /// About how many messages are not delayed, retrying or finished; `null` if that is not known.
+    /// About how many messages are not delayed, retrying or finished, plus the offsets that a replay has yet to
+    /// search; `null` if that is not known.
     #[schema(value_type = Option<i64>, required, minimum = 0)]
     pub depth: Option<u64>,
     /// How many messages workers hold; `null` as for `node`.
@@ -61,7 +62,7 @@ pub struct QueueDescription {
     /// The last error of the last minute with a partition or with the delivery log; `null` if there is none.
     #[schema(required)]
     pub kafka_error: Option<String>,
-    /// How many records Kafka has deleted before the queue could deliver them.
+    /// How many records Kafka has deleted before the queue could deliver them, or search them for a replay.
     #[schema(value_type = i64, minimum = 0)]
     pub lost: u64,
     #[schema(value_type = i64, minimum = 1)]

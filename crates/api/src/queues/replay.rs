@@ -80,7 +80,7 @@ impl ApiReplayId {
 choice! {
     /// The state of a replay. `preview`: it has not started; `running`: it has unfinished messages;
     /// `stopping`: it was stopped, but workers still hold some; `stopped`; `incomplete`: it has ended,
-    /// but records were `lost`; `finished`: it has ended, and none were.
+    /// but has `deleted_offsets`, so it may have missed messages; `finished`: it has ended without any.
     pub ApiReplayState(ReplayState) as "ReplayState" {
         Preview = "preview", Running = "running", Stopping = "stopping", Stopped = "stopped",
         Incomplete = "incomplete", Finished = "finished",
@@ -89,7 +89,7 @@ choice! {
 
 /// A replay and its progress. Times are milliseconds since 1970-01-01 UTC.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "records": 1200, "lost": 0, "left_out": null, "next": null, "note": null, "remaining": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
+#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "offsets": 1200, "deleted_offsets": 0, "left_out": null, "next": null, "note": null, "remaining_offsets": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
 pub struct Replay {
     pub id: String,
     pub state: ApiReplayState,
@@ -119,12 +119,12 @@ pub struct Replay {
     /// `null` in a preview.
     #[schema(required)]
     pub started_at: Option<i64>,
-    /// How many offsets it reads. It reads to the ends of the partitions, and delivers the selected records.
-    pub records: u64,
-    /// How many of `records` Kafka has deleted before they were read or delivered.
-    pub lost: u64,
-    /// How many of `records` are not read or not finished yet.
-    pub remaining: u64,
+    /// How many offsets it searches for the selected messages. A preview counts those as `matching`.
+    pub offsets: u64,
+    /// How many of `offsets` Kafka has deleted before they were searched, or their messages delivered.
+    pub deleted_offsets: u64,
+    /// How many of `offsets` are not searched yet, or have an unfinished message.
+    pub remaining_offsets: u64,
     /// In a preview, how many messages it would deliver.
     #[schema(required)]
     pub matching: Option<u64>,
@@ -133,7 +133,7 @@ pub struct Replay {
     #[schema(required)]
     pub unknown: Option<u64>,
     /// In a preview, how many selected records it leaves out: those that are unfinished, dead, delayed,
-    /// cancelled or discarded.
+    /// cancelled or discarded, or whose key cannot be decoded.
     #[schema(required)]
     pub left_out: Option<u64>,
     /// Set if a preview has more records to count. Send it as `after`, and add up these three counts.
@@ -144,7 +144,7 @@ pub struct Replay {
     pub note: Option<String>,
     /// Whether an earlier request has started it.
     pub repeated: bool,
-    /// The partitions that have records to replay, or may have lost some. Only the newest replay lists them.
+    /// The partitions that it searches, or that may have lost selected records. Only the newest replay lists them.
     pub partitions: Vec<ReplayedPartition>,
 }
 
@@ -192,9 +192,9 @@ impl From<ReplayStatus> for Replay {
             include_delayed: status.selection.includes_delayed,
             include_cancelled: status.selection.includes_cancelled,
             started_at: status.started_at.map(Timestamp::as_millis),
-            records: status.records,
-            lost: status.lost,
-            remaining: status.remaining,
+            offsets: status.offsets,
+            deleted_offsets: status.deleted_offsets,
+            remaining_offsets: status.remaining_offsets,
             matching: preview.map(|counted| counted.matching),
             unknown: preview.map(|counted| counted.unknown),
             left_out: preview.map(|counted| counted.left_out),

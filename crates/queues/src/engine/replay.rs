@@ -43,7 +43,7 @@ struct PlannedSource {
 }
 
 impl PlannedSource {
-    fn records(&self) -> u64 {
+    fn offset_count(&self) -> u64 {
         (self.end - self.range.offsets.start).cast_unsigned() - self.left_out.len()
     }
 }
@@ -92,8 +92,8 @@ impl ReplayPlan {
     fn to_replay(&self) -> Replay {
         let mut replay = self.replay.clone();
         for (at, planned) in &self.sources {
-            replay.records += planned.records();
-            if planned.records() > 0 || planned.deleted_before.is_some() {
+            replay.offsets += planned.offset_count();
+            if planned.offset_count() > 0 || planned.deleted_before.is_some() {
                 replay.partitions.push(ReplayedPartition {
                     at: at.clone(),
                     offsets: planned.range.offsets.start..planned.end,
@@ -110,7 +110,7 @@ impl ReplayPlan {
             state: ReplayState::Preview,
             started_at: None,
             preview: Some(preview),
-            ..status_of(&replay, replay.records)
+            ..status_of(&replay, replay.offsets)
         }
     }
 }
@@ -122,7 +122,7 @@ fn status_of(replay: &Replay, remaining: u64) -> ReplayStatus {
         ReplayState::Stopped
     } else if remaining > 0 {
         ReplayState::Running
-    } else if replay.lost > 0 {
+    } else if replay.deleted_offsets > 0 {
         ReplayState::Incomplete
     } else {
         ReplayState::Finished
@@ -132,9 +132,9 @@ fn status_of(replay: &Replay, remaining: u64) -> ReplayStatus {
         selection: replay.selection.clone(),
         state,
         started_at: Some(replay.started_at),
-        records: replay.records,
-        lost: replay.lost,
-        remaining,
+        offsets: replay.offsets,
+        deleted_offsets: replay.deleted_offsets,
+        remaining_offsets: remaining,
         preview: None,
         is_repeated: false,
         partitions: replay.partitions.clone(),
@@ -243,8 +243,8 @@ impl<'a> Replays<'a> {
                 selection: selection.clone(),
                 topics: queue.spec.topics.clone(),
                 started_at: wall,
-                records: 0,
-                lost: 0,
+                offsets: 0,
+                deleted_offsets: 0,
                 is_stopped: false,
                 partitions: Vec::new(),
             },
@@ -289,7 +289,7 @@ impl<'a> Replays<'a> {
     pub(crate) fn start(&mut self, mut plan: ReplayPlan) -> Result<ReplayStatus, Error> {
         self.check_none_running()?;
         let replay = plan.to_replay();
-        plan.sources.retain(|_, planned| planned.records() > 0);
+        plan.sources.retain(|_, planned| planned.offset_count() > 0);
         let sizes = plan.sources.values().map(|planned| planned.left_out.size());
         if sizes.sum::<u64>() > self.store.capacity().free_repair_bytes() {
             return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
@@ -307,7 +307,7 @@ impl<'a> Replays<'a> {
                 ..Source::new(at, topic_id, kind, planned.range.offsets.start)
             });
         }
-        let status = status_of(&replay, replay.records);
+        let status = status_of(&replay, replay.offsets);
         self.store.replays_mut().push(replay);
         self.count_unreadable();
         Ok(status)
@@ -349,7 +349,7 @@ impl<'a> Replays<'a> {
     }
 
     pub(crate) fn stop(&mut self, id: &ReplayId) -> Result<ReplayStatus, Error> {
-        if self.replay_status(id)?.remaining > 0 {
+        if self.replay_status(id)?.remaining_offsets > 0 {
             self.stop_replay_scan();
             self.end_replayed_messages();
         }

@@ -434,7 +434,7 @@ impl Run {
         };
         let remaining = self.jobs.iter().filter(|job| job.is_replayed()).count() as u64;
         assert_eq!(
-            [replay.remaining, replay.lost],
+            [replay.remaining_offsets, replay.deleted_offsets],
             [remaining, self.lost_in_replay]
         );
         assert_eq!(

@@ -119,7 +119,7 @@ fn a_replay_delivers_each_key_in_order_beside_live_work_through_faults() {
                 ..ReplaySelection::default()
             };
             let started = start_replay(&world, "first", &selection).await;
-            assert_eq!(started.records, 40);
+            assert_eq!(started.offsets, 40);
             assert!(world.receive(secs(5)).await.is_none());
             world.set_spec(running).await;
 
@@ -277,7 +277,7 @@ fn records_that_kafka_deletes_ahead_of_a_replay_are_counted_as_lost() {
 
         let replay = newest_replay(&world).await;
         assert_eq!(replay.state, ReplayState::Incomplete);
-        assert_eq!(replay.lost + delivered, 3_000);
-        assert_eq!(world.status().await.lost, replay.lost);
+        assert_eq!(replay.deleted_offsets + delivered, 3_000);
+        assert_eq!(world.status().await.lost, replay.deleted_offsets);
     });
 }

@@ -139,8 +139,8 @@ pub(crate) struct Replay {
     pub topics: BTreeSet<TopicName>,
     pub started_at: Timestamp,
     /// How many offsets it reads, and how many of them Kafka has deleted before their delivery.
-    pub records: u64,
-    pub lost: u64,
+    pub offsets: u64,
+    pub deleted_offsets: u64,
     pub is_stopped: bool,
     pub partitions: Vec<ReplayedPartition>,
 }
@@ -358,7 +358,7 @@ impl State {
             Bookkeeping::Losses(losses) => self.losses = losses,
             Bookkeeping::LostInReplay(count) => {
                 if let Some(replay) = self.replays.last_mut() {
-                    replay.lost += count;
+                    replay.deleted_offsets += count;
                 }
             }
             Bookkeeping::ManyEnded {

@@ -132,7 +132,7 @@ fn describe_preview(preview: &Replay) -> String {
     }
     if let Some(count @ 1..) = preview.left_out {
         text += &format!(
-            "Left out, because they are unfinished, dead, delayed, cancelled or discarded: {count}.\n"
+            "Left out, because they are unfinished, dead, delayed, cancelled or discarded, or their key cannot be decoded: {count}.\n"
         );
     }
     for partition in &preview.partitions {
@@ -160,13 +160,13 @@ fn positions(replay: &Replay) -> Option<String> {
 }
 
 fn progress(replay: &Replay) -> String {
-    let records = replay.records;
+    let offsets = replay.offsets;
     // Stopping ends the remaining messages, so they can no longer be told from those that were replayed.
     if matches!(replay.state.0, ReplayState::Stopping | ReplayState::Stopped) {
-        return format!("up to {records}");
+        return format!("up to {offsets}");
     }
-    let done = records.saturating_sub(replay.remaining + replay.lost);
-    format!("{done} of {records}")
+    let done = offsets.saturating_sub(replay.remaining_offsets + replay.deleted_offsets);
+    format!("{done} of {offsets}")
 }
 
 fn running(list: &ReplayList) -> Option<&Replay> {
@@ -179,8 +179,8 @@ fn replays_table(replays: &[Replay]) -> String {
     Table::of(replays)
         .text("REPLAY", |row| &row.id)
         .text("STATE", |row| row.state)
-        .number("RECORDS READ", progress)
-        .number("LOST", |row| row.lost)
+        .number("OFFSETS DONE", progress)
+        .number("OFFSETS DELETED", |row| row.deleted_offsets)
         .text("STARTED", |row| row.started_at.map(utc_time))
         .text("RANGE", range)
         .text("KEY", |row| row.key.as_ref().or(row.key_base64.as_ref()))
@@ -194,15 +194,20 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
     while args.wait
         && let Some(replay) = running(&list)
     {
-        show_progress(format_args!("Records read: {}", progress(replay)));
+        show_progress(format_args!("Offsets done: {}", progress(replay)));
         sleep(PROGRESS_INTERVAL).await;
         list = queue.read(&["replays"], &json!({})).await?;
     }
     queue.client.print(&list, &replays_table(&list.replays));
-    if args.wait && list.replays.first().is_some_and(|replay| replay.lost > 0) {
+    if args.wait
+        && list
+            .replays
+            .first()
+            .is_some_and(|replay| replay.deleted_offsets > 0)
+    {
         return Err(Failure::new(
             EXIT_REFUSED,
-            "Kafka has deleted records before they could be replayed.",
+            "The replay may have missed messages, because Kafka has deleted records before their turn.",
         ));
     }
     Ok(())

@@ -155,7 +155,7 @@ function Status({ queue, alerts }) {
           Owner: html`${text(queue.node)} <${MoveQueue} queue=${queue} />`,
           Topics: topicLinks(queue.topics),
           Retries: retries(queue),
-          'Lost messages': queue.lost ? badge('warn', number(queue.lost)) : '0',
+          'Lost records': queue.lost ? badge('warn', number(queue.lost)) : '0',
           'Dead letter topic': to('topics', queue.dead_letter_topic),
         }} />
       </div>

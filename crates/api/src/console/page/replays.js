@@ -8,10 +8,10 @@ import { Preview } from './selector.js';
 const TONES = { running: 'info', stopping: 'warn', stopped: 'plain', incomplete: 'bad', finished: 'good' };
 
 const range = ({ from, until }) => `from ${from == null ? 'the oldest record' : dateTime(from)} until ${until == null ? 'the end' : dateTime(until)}`;
-const done = ({ records, remaining }) => Math.max(0, records - remaining);
+const done = ({ offsets, remaining_offsets }) => Math.max(0, offsets - remaining_offsets);
 
 /** A replay reads to the end of the log, so its offsets are no count of messages. Stopping ends all that remain. */
-const progress = replay => (replay.state.startsWith('stop') ? null : `${Math.floor((100 * done(replay)) / (replay.records || 1))} %`);
+const progress = replay => (replay.state.startsWith('stop') ? null : `${Math.floor((100 * done(replay)) / (replay.offsets || 1))} %`);
 
 function conditions({ key, key_base64, tenant, position: at, until_offset }) {
   const positions = at && (until_offset == null ? position(at) : `${position(at)} until ${until_offset}`);
@@ -76,8 +76,8 @@ export function RunningReplay({ name }) {
     html`
       <${Notice} tone="plain" title=${replay.state === 'running' ? `Replaying: ${progress(replay)}` : 'Stopping the replay'} action=${stop}>
         Records written ${range(replay)}${conditions(replay) && ` (${conditions(replay)})`}.
-        ${replay.lost > 0 && html` <span class="error">Kafka has deleted ${count(replay.lost, 'record')} before they could be replayed.</span>`}
-        <progress max=${replay.records} value=${done(replay)} />
+        ${replay.deleted_offsets > 0 && html` <span class="error">It has missed up to ${count(replay.deleted_offsets, 'message')} that Kafka has deleted.</span>`}
+        <progress max=${replay.offsets} value=${done(replay)} />
       <//>`
   );
 }
@@ -91,7 +91,7 @@ export function Replays({ queue }) {
           ['Replay', it => it.id, 'name'],
           ['State', it => badge(TONES[it.state], words(it.state))],
           ['Progress', replay => text(progress(replay)), 'n'],
-          ['Lost', replay => (replay.lost ? badge('bad', number(replay.lost)) : '0'), 'n'],
+          ['Missed', replay => (replay.deleted_offsets ? badge('bad', `Up to ${number(replay.deleted_offsets)}`) : '0'), 'n'],
           ['Records written', it => words(range(it)), 'wide prose'],
           ['Only', replay => text(conditions(replay)), 'wide cut'],
           ['Started', it => ago(it.started_at), 'n wide'],

@@ -19,7 +19,7 @@ use sluice_kafka::member::{
 };
 use sluice_kafka::{Cursor, Error};
 use sluice_runtime::Deadline;
-use sluice_types::{AssignmentMode, Offsets, Partitions};
+use sluice_types::{AssignmentMode, Offset, Offsets, Partitions, TopicPartition};
 use tokio::time::{Instant, timeout};
 
 use super::actor::SessionActor;
@@ -101,9 +101,6 @@ impl SessionActor {
                     .state
                     .acknowledge_committed(&commit_result.committed);
                 let mut received = commit_result.committed.clone();
-                if let Commit::Incremented(_) = commit.what {
-                    received = actor.member.state.without_possible_excess(&received);
-                }
                 if let Some(log_ends) = log_ends {
                     received = within_logs(received, &log_ends);
                     received = actor.member.state.without_late(received);
@@ -226,19 +223,28 @@ impl SessionActor {
         offsets
     }
 
-    /// An offset from before an operator's seek would undo it. It is treated like one of a partition
-    /// that a rebalance has taken away.
+    /// Treats an offset that may be stale like one of a partition that a rebalance has taken away.
     fn split_committable(&self, offsets: &Offsets) -> (Offsets, Partitions) {
         let state = &self.member.state;
-        let overrides = &self.member.metadata.start_overrides;
         let (mut assigned, mut refused) = split_assigned(state, offsets);
         assigned.retain(|at, offset| {
-            let start = overrides.get(at);
-            let is_stale = start.is_some_and(|start| state.undoes_seek(at, start, *offset));
+            let is_stale = self.may_be_stale(at, *offset);
             refused.extend(is_stale.then(|| at.clone()));
             !is_stale
         });
         (state.offsets_after_gaps(&assigned), refused)
+    }
+
+    /// Returns whether a plain offset may be from before a change that the client does not know of: an
+    /// operator's seek, or a recreated topic. Nobody knows where a deleted topic has ended, so any
+    /// offset that reading has not reached may be one of its.
+    fn may_be_stale(&self, at: &TopicPartition, offset: Offset) -> bool {
+        let state = &self.member.state;
+        if !state.has_reached(at, offset) && self.member.knows_former_topic(&at.topic) {
+            return true;
+        }
+        let start = self.member.metadata.start_overrides.get(at);
+        start.is_some_and(|start| state.undoes_seek(at, start, offset))
     }
 
     /// Commits the offsets that are acknowledged and not yet committed.
@@ -356,7 +362,7 @@ fn within_logs(mut offsets: Offsets, log_ends: &Offsets) -> Offsets {
 
 #[cfg(test)]
 mod tests {
-    use sluice_types::{Offset, Partition, TopicPartition};
+    use sluice_types::Partition;
 
     use super::*;
 

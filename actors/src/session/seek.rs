@@ -70,7 +70,12 @@ impl SessionActor {
             }
         };
         let connection = self.member.connection.clone()?;
-        let delivered_ends = self.delivered_ends(&connection);
+        // Other members of the group may have delivered more than this session.
+        let delivered_ends = if is_operator {
+            Offsets::new()
+        } else {
+            self.delivered_ends(&connection)
+        };
         let env = self.env.clone();
         let claim = self.open_request.claim.clone();
         let timeout_action = self.running_op.timeout_action_cell();
@@ -257,7 +262,7 @@ impl SessionActor {
 }
 
 /// Waits for commits that were sent before the seek, then reads the target offsets and the
-/// committed offsets from Kafka, and for an operator's seek the ends of the logs.
+/// committed offsets from Kafka, and the ends of the logs for which `delivered_ends` has no bound.
 async fn prepare_seek(
     env: &Arc<Environment>,
     connection: &Arc<GroupConnection>,
@@ -277,7 +282,7 @@ async fn prepare_seek(
     let timeout = deadline.remaining().min(REQUEST_TIMEOUT);
     let blocking_connection = connection.clone();
     let requested = targets;
-    let (offsets, log_ends, committed) = env
+    let (offsets, ends, committed) = env
         .kafka
         .blocking
         .run(move || {
@@ -286,11 +291,10 @@ async fn prepare_seek(
                 require_all(blocking_connection.resolve(targets, timeout)?, &partitions)
             };
             let offsets = resolve(&requested)?;
-            let log_ends = if is_operator {
-                resolve(&requested.map(|_, _| SeekTarget::Latest))?
-            } else {
-                PartitionMap::new()
-            };
+            let ends = resolve(&requested.map(|at, _| match delivered_ends.get(at) {
+                Some(&end) => SeekTarget::Offset(end),
+                None => SeekTarget::Latest,
+            }))?;
             // The next owner would take a missed commit for a newer one, which ends the seek. The
             // plain read can itself be the one that finds another coordinator.
             let is_doubtful = || blocking_connection.may_have_missed_commits();
@@ -299,18 +303,26 @@ async fn prepare_seek(
                 Some(committed) if !is_doubtful() => committed,
                 _ => blocking_connection.confirmed_commits(&partitions, timeout)?,
             };
-            Ok::<_, Error>((offsets, log_ends, committed.valid))
+            Ok::<_, Error>((offsets, ends, committed.valid))
         })
         .await??;
-    Ok(offsets.map(|topic_partition, &offset| StartOverride {
-        offset,
-        commit_at_write: committed.get(topic_partition).cloned(),
-        source: match log_ends.get(topic_partition) {
-            Some(&log_end) => OverrideSource::Operator { seq, log_end },
-            None => OverrideSource::Seek {
+    // Both maps have exactly the requested partitions.
+    let pairs = offsets.iter().zip(ends.iter());
+    let start_overrides = pairs.map(|((at, &offset), (_, &end))| {
+        let source = if is_operator {
+            OverrideSource::Operator { seq, log_end: end }
+        } else {
+            OverrideSource::Seek {
                 seq,
-                delivered_end: delivered_ends.get(topic_partition).copied(),
-            },
-        },
-    }))
+                delivered_end: end,
+            }
+        };
+        let start = StartOverride {
+            offset,
+            commit_at_write: committed.get(&at).cloned(),
+            source,
+        };
+        (at, start)
+    });
+    Ok(start_overrides.collect())
 }

@@ -34,8 +34,8 @@ pub enum OverrideSource {
     Seek {
         /// The sequence number of this seek.
         seq: SeekSeq,
-        /// How far the session can have delivered before; `None` if that is not known.
-        delivered_end: Option<Offset>,
+        /// How far the session can have delivered before.
+        delivered_end: Offset,
     },
     /// A manual assignment, whose start offset was resolved. The number is that of the last seek.
     Assign(SeekSeq),
@@ -53,11 +53,11 @@ pub enum OverrideSource {
 }
 
 impl OverrideSource {
-    /// Returns a seek before which the session may have delivered any offset.
+    /// Returns a seek before which the session has delivered nothing from the topic.
     pub fn seek(seq: SeekSeq) -> Self {
         Self::Seek {
             seq,
-            delivered_end: None,
+            delivered_end: Offset::ZERO,
         }
     }
 

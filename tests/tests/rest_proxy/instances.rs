@@ -105,7 +105,7 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
 }
 
 #[tokio::test]
-async fn a_commit_fails_if_a_move_refuses_all_its_offsets_unless_they_are_below_the_target() {
+async fn a_commit_fails_if_a_move_refuses_an_offset_unless_that_is_below_the_target() {
     let topic = TestTopic::create(2).await;
     topic.write(0, 3).await;
     topic.write(1, 3).await;
@@ -121,10 +121,10 @@ async fn a_commit_fails_if_a_move_refuses_all_its_offsets_unless_they_are_below_
     let last = |partition: i32| json!({"topic": topic.name(), "partition": partition, "offset": 2});
     let stale = json!([last(0)]);
     let mixed = json!([last(0), last(1)]);
-    let refused = instance.post("/offsets", json!({"offsets": stale})).await;
-    expect_error(refused, 500, 50002);
-    let accepted = instance.post("/offsets", json!({"offsets": mixed})).await;
-    accepted.expect(200);
+    for offsets in [stale, mixed] {
+        let refused = instance.post("/offsets", json!({"offsets": offsets})).await;
+        expect_error(refused, 500, 50002);
+    }
     // The group is past this offset already, and a poll may have nothing newer to commit.
     let passed = json!({"partitions": [{"topic": topic.name(), "partition": 0, "offset": 0}]});
     instance.post("/offsets", passed).await.expect(200);
@@ -240,16 +240,25 @@ async fn every_node_serves_an_instance_and_it_survives_its_owner() {
     write(kafka, &topic, &["a"]).await;
     assert_eq!(instance.read_values(1).await, json!(["a"]));
     instance.post("/offsets", Value::Null).await.expect(200);
-    write(kafka, &topic, &["b"]).await;
-    assert_eq!(instance.read_values(1).await, json!(["b"]));
+    write(kafka, &topic, &["b", "c"]).await;
+    assert_eq!(instance.read_values(2).await, json!(["b", "c"]));
 
     cluster.kill(owner).await;
     cluster.wait_until_moved(id, owner).await;
     instance.client = cluster.client((owner + 2) % 3);
-    assert_eq!(instance.read_values(1).await, json!(["b"]));
+    let commit = async |last_read: i64| {
+        let body = json!({"offsets": [{"topic": topic, "partition": 0, "offset": last_read}]});
+        instance.post("/offsets", body).await.expect(200);
+    };
+    commit(1).await;
+    assert_eq!(instance.read_values(1).await, json!(["c"]));
+    // A client that adds 1 itself must not lose a record with each commit from now on.
+    write(kafka, &topic, &["d"]).await;
+    commit(3).await;
+    assert_eq!(instance.read_values(1).await, json!(["d"]));
     waiting.client = cluster.client((owner + 1) % 3);
     waiting.subscribe(&[&topic]).await;
-    assert_eq!(waiting.read_values(2).await, json!(["a", "b"]));
+    assert_eq!(waiting.read_values(4).await, json!(["a", "b", "c", "d"]));
 }
 
 #[tokio::test]

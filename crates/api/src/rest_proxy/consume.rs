@@ -246,12 +246,11 @@ pub(super) async fn commit(
             .commit(what, request.times().work_deadline)
             .await
         {
-            // Even if a move has refused some offsets. kafka-bridge-client sends the last offset of
-            // every partition each time, so all its commits would fail while a moved one is idle.
-            Ok(_) => {}
-            // Confluent's proxy reports a `CommitFailedException` with this number.
-            Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
-                let detail = "Nothing was committed: an operator has moved the group, and these offsets could undo that. Poll again, and commit the records that you get then.";
+            Ok(committed) if committed.not_assigned.is_empty() => {}
+            // A success would confirm all offsets. Confluent's proxy reports a `CommitFailedException` with
+            // this number.
+            Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
+                let detail = "At least one offset was not committed, because it may be from before an operator moved the group or the topic was created again. Poll again, and commit the records that you get then.";
                 return Err(illegal_state(detail).numbered(REFUSED).into());
             }
             Err(error) => return Err(error.into()),

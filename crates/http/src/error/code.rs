@@ -228,7 +228,7 @@ codes! {
         }
         // Not `Refused`: the session may have lost its partitions since an earlier attempt.
         PartitionNotAssigned = "partition_not_assigned", 409, "Partition not assigned", Client, No {
-            cause: "The session does not hold the `partitions` of a seek or commit, or an operator has moved the group since the client received these records. Nothing changed.",
+            cause: "The session does not hold the `partitions` of a seek or commit, or the offsets may be from before an operator moved the group or the topic was created again. Nothing changed.",
             action: "For a commit, ignore this: the group continues at the last committed offset. For a seek, check the assignment.",
         }
         OffsetOutOfRange = "offset_out_of_range", 409, "Offset out of range", Client, Refused {

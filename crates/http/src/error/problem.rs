@@ -260,7 +260,7 @@ impl From<sluice_kafka::Error> for Problem {
             .with("limit", limit),
             Error::NotAssigned(partitions) => Self::new(
                 Code::PartitionNotAssigned,
-                "The session does not hold these partitions, or an operator has moved its group there since the records were received; GET its position to see where it is.",
+                "The session does not hold these partitions, or the offsets may be from before an operator moved its group or the topic was created again; GET its position to see where it is.",
             )
             .with("partitions", partitions_json(&partitions)),
             Error::GroupHasMembers => Self::new(

@@ -135,6 +135,17 @@ impl<U> GroupMember<U> {
         self.recreated_topics.contains(&topic_partition.topic)
     }
 
+    /// Returns whether the member has ever known another topic of this name than the one that it reads.
+    pub fn knows_former_topic(&self, topic: &TopicName) -> bool {
+        let known = &self.metadata.known_topics;
+        // After a manual assignment, only the connection has the new id until the next check.
+        let is_unrecorded = self.connection.as_ref().is_some_and(|connection| {
+            let current_id = connection.topic_ids().get(topic).copied();
+            current_id.is_some_and(|current| known.ids(topic).iter().any(|id| *id != current))
+        });
+        known.was_recreated(topic) || is_unrecorded
+    }
+
     /// Makes the pending auto-commit of the topics that were not created again.
     pub fn commit_before_reconnect(
         &self,

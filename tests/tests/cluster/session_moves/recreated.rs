@@ -63,6 +63,36 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_late_commit_for_the_old_topic_skips_nothing_under_any_owner() {
+    let mut fixture = MoveFixture::start(1).await;
+    let node = fixture.start_node();
+    fixture.record_partition_counts(&node).await;
+    fixture.fill(5).await;
+    let session = fixture.open_ready(&node).await;
+    poll_records(&session, 5).await;
+    let remain = GroupMembershipOperation::RemainInGroup;
+    assert!(session.close(remain, deadline()).await);
+    fixture.recreate_topic().await;
+    fixture.fill(8).await;
+
+    for position in 0..3 {
+        fixture.start_next_epoch(None);
+        let session = fixture.open_ready(&node).await;
+        let next = poll_after(&session, 1, None).await.unwrap();
+        assert_eq!(next.partition_offsets, [(0, position)]);
+        let received = Commit::Offsets(fixture.offsets([(0, position + 1)]));
+        session.commit(received, deadline()).await.unwrap();
+
+        let late = fixture.offsets([(0, 5)]);
+        let refusal = Error::NotAssigned(late.partitions());
+        let result = session.commit(Commit::Offsets(late), deadline()).await;
+        assert_eq!(result, Err(SessionError::Kafka(refusal)));
+        assert!(session.close(remain, deadline()).await);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_of_the_old_topic_does_not_start_a_partition_that_waits_for_a_seek() {
     let mut fixture = MoveFixture::start(1).await;
     let one = fixture.start_node();

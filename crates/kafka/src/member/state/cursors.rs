@@ -247,19 +247,14 @@ impl SubscriptionState {
         for partition in &mut self.partition_states {
             let topic_partition = &partition.topic_partition;
             let start_override = start_overrides.get(topic_partition);
-            let known_end = match start_override.map(|start| start.source) {
+            let delivered_end = match start_override.map(|start| start.source) {
                 Some(OverrideSource::Seek { delivered_end, .. }) => delivered_end,
-                Some(OverrideSource::Operator { log_end, .. }) => Some(log_end),
-                None if was_recreated(&topic_partition.topic) => None,
+                Some(OverrideSource::Operator { log_end, .. }) => log_end,
                 Some(OverrideSource::Assign(_) | OverrideSource::Handover(_)) | None => {
-                    Some(Offset::ZERO)
+                    Offset::ZERO
                 }
             };
-            // Reading can never pass an unknown end, so the first commit after the seek settles it. After a
-            // handover, the position is further on, and `began_at` is the last commit.
-            let target = start_override.map_or(Offset::ZERO, |start| start.offset);
-            let has_committed = ![partition.read_start, partition.began_at].contains(&target);
-            partition.end_before_seek = known_end.or(has_committed.then_some(Offset::ZERO));
+            partition.end_before_seek = Some(delivered_end);
             partition.last_seek = match start_override.map(|start| start.source) {
                 Some(OverrideSource::Seek { seq, .. } | OverrideSource::Operator { seq, .. }) => {
                     seq

@@ -376,10 +376,16 @@ impl SubscriptionState {
         let OverrideSource::Operator { log_end, .. } = start.source else {
             return false;
         };
-        self.partition_state(at).is_some_and(|it| {
-            let is_past = it.read_start > log_end;
-            let is_reached = !it.start_uncommitted && offset <= it.returned_position;
-            self.is_before_seek(at, start, offset) || !(is_past || is_reached)
+        self.partition_state(at).is_some_and(|partition| {
+            let is_past = partition.read_start > log_end;
+            self.is_before_seek(at, start, offset) || !(is_past || self.has_reached(at, offset))
+        })
+    }
+
+    /// Returns whether reading has reached `offset`, so that a commit of it skips no record.
+    pub fn has_reached(&self, at: &TopicPartition, offset: Offset) -> bool {
+        self.partition_state(at).is_some_and(|partition| {
+            !partition.start_uncommitted && offset <= partition.returned_position
         })
     }
 

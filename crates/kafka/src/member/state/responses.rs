@@ -123,7 +123,7 @@ impl SubscriptionState {
     }
 
     /// Takes 1 off the offsets that are exactly 1 beyond the responses. Their client has named the next
-    /// record in place of the last one, and the next owner would skip it.
+    /// record in place of the last one, and after a takeover or rebalance, each such commit would skip it.
     pub fn without_excess(&self, offsets: &Offsets) -> Offsets {
         offsets.map(|at, &offset| {
             let partition = self.partition_state(at);
@@ -131,14 +131,6 @@ impl SubscriptionState {
                 Some(end) if end != Offset::ZERO && offset == end.next() => end,
                 _ => offset,
             }
-        })
-    }
-
-    /// Takes 1 off the offsets that may have the same mistake: their responses were those of a lost owner.
-    pub fn without_possible_excess(&self, offsets: &Offsets) -> Offsets {
-        offsets.map(|at, &offset| match self.partition_state(at) {
-            Some(partition) if partition.has_returned(offset) => offset,
-            _ => Offset::new(offset.get() - 1).unwrap_or(offset),
         })
     }
 

@@ -113,30 +113,6 @@ fn a_late_commit_does_not_move_the_position_after_a_seek() {
 }
 
 #[test]
-fn a_late_commit_skips_nothing_if_the_next_owner_starts_at_a_seek_or_in_a_recreated_topic() {
-    let seq = SeekSeq::NONE.next();
-    let start = offsets(&[(0, 0)]);
-    let sought = crate::member::start_overrides_at(&start, OverrideSource::seek(seq));
-    for overrides in [sought, PartitionMap::new()] {
-        let mut state = taken_over();
-        state.assign(&start, 3, true);
-        state.restore_seeks(&overrides, seq, |_| overrides.is_empty());
-        assert!(state.without_late(offsets(&[(0, 5)])).is_empty());
-
-        // Once the client has committed there, failovers repeat nothing again.
-        state.assign(&offsets(&[(0, 2)]), 3, true);
-        state.restore_seeks(&overrides, seq, |_| overrides.is_empty());
-        assert!(!state.without_late(offsets(&[(0, 5)])).is_empty());
-
-        let handed_over = offsets(&[(0, 3)]);
-        state.assign(&handed_over, 3, true);
-        state.apply_handover(&handed_over, &Offsets::new(), &start);
-        state.restore_seeks(&overrides, seq, |_| overrides.is_empty());
-        assert!(state.without_late(offsets(&[(0, 5)])).is_empty());
-    }
-}
-
-#[test]
 fn after_a_seek_the_next_owner_skips_only_what_cannot_be_from_before_it() {
     let seq = SeekSeq::NONE.next();
     let mut first = state();
@@ -145,7 +121,7 @@ fn after_a_seek_the_next_owner_skips_only_what_cannot_be_from_before_it() {
     first.apply_seek(&offsets(&[(0, 7)]), seq);
     let source = OverrideSource::Seek {
         seq: seq.next(),
-        delivered_end: first.partition_states()[0].delivered_end(),
+        delivered_end: first.partition_states()[0].delivered_end().unwrap(),
     };
     let sought = crate::member::start_overrides_at(&offsets(&[(0, 2)]), source);
 
@@ -174,9 +150,7 @@ fn a_commit_that_is_one_too_high_skips_no_record() {
     for state in [same_owner, after_handover] {
         assert_eq!(state.without_excess(&too_high), exact);
         assert_eq!(state.without_excess(&exact), exact);
-        assert_eq!(state.without_possible_excess(&exact), exact);
     }
-    assert_eq!(taken_over().without_possible_excess(&too_high), exact);
 }
 
 #[test]

@@ -42,6 +42,8 @@ export interface Request {
   bodyTimeout?: number;
   /** Lets the node compress the response. For other requests, that would cost more time than it saves. */
   isBulkRead?: boolean;
+  /** How often the backoff between its attempts can double. */
+  maxDoublings?: number;
   signal?: AbortSignal;
 }
 
@@ -154,6 +156,7 @@ export class Http {
 
   /** Repeats an idempotent request until it succeeds or is refused. Only small requests have a `timeout`. */
   async call(method: string, path: string, request: Request): Promise<Json> {
+    const { maxDoublings = Infinity } = request;
     let timeout = request.timeout;
     for (let attempt = 0; ; attempt++) {
       try {
@@ -161,7 +164,7 @@ export class Http {
       } catch (error) {
         if (!isTemporary(error)) throw error;
         timeout = request.timeout && retryTimeout(request.timeout, error, attempt);
-        await this.pause(error, attempt, request.signal);
+        await this.pause(error, Math.min(attempt, maxDoublings), request.signal);
       }
     }
   }

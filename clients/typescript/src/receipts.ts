@@ -6,6 +6,8 @@ import { nextTurn } from "./runtime.js";
 
 /** The most receipts in each kind of request. A node takes fewer if they have their own reasons. */
 const MAX_RECEIPTS = { ack: 1_000, extend: 1_000, release: 250, reject: 250 };
+/** The backoff of renewals stops growing at about a second, so that no pause outlasts the visibility timeout. */
+const MAX_DOUBLINGS = { ack: Infinity, extend: 3, release: Infinity, reject: Infinity };
 
 /** What a request does with a message. `name` is the last part of its path. */
 export interface Action {
@@ -69,7 +71,8 @@ export class ReceiptSender {
       }
       this.waiting.push(...unconfirmed);
       const error = new SluiceError({ code: "not_confirmed", detail: action.name });
-      await this.http.pause(error, attempt++, this.settings.signal);
+      await this.http.pause(error, Math.min(attempt, MAX_DOUBLINGS[action.name]), this.settings.signal);
+      attempt++;
     }
     this.isSending = false;
   }
@@ -78,9 +81,10 @@ export class ReceiptSender {
   private async post(action: Action, entries: Entry[]): Promise<Entry[]> {
     const { path, timeout, signal, onError } = this.settings;
     const body = { ...fieldsFor(action, entries), receipts: entries.map((entry) => entry.receipt) };
+    const request = { body, timeout, signal, maxDoublings: MAX_DOUBLINGS[action.name] };
     const unconfirmed: Entry[] = [];
     try {
-      const { results } = await this.http.call("POST", `${path}/${action.name}`, { body, timeout, signal });
+      const { results } = await this.http.call("POST", `${path}/${action.name}`, request);
       for (const [index, entry] of entries.entries()) {
         if (results[index] === "not_confirmed" && performance.now() < entry.deadline) unconfirmed.push(entry);
         else entry.resolve(results[index]);

@@ -171,6 +171,25 @@ describe("work", { concurrency: 4 }, () => {
     assert.deepEqual(spy.acknowledged(), []);
   });
 
+  const failedRenewals = {
+    node_busy: () => Response.json({ code: "node_busy", status: 429 }, { status: 429 }),
+    not_confirmed: () => Response.json({ results: ["not_confirmed"] }),
+  };
+  for (const [code, respond] of Object.entries(failedRenewals)) {
+    test(`the backoff of renewals stays short after ${code}`, async (t) => {
+      const queue = await newQueue([1]);
+      const spy = new Spy(t);
+      spy.intercept = ({ kind }) => (kind === "extend" ? respond() : undefined);
+      const retries = () => spy.logged(new RegExp(`trying again .*${code}`));
+      async function handle() {
+        await until("five renewals have failed", () => retries().length >= 5);
+        spy.client.stop();
+      }
+      await spy.client.work(queue, handle, { visibility_ms: 20_000 });
+      assert.match(retries()[4], /trying again in (0\.[89]|1\.[012]) s/);
+    });
+  }
+
   test("a handler is told when no renewal gets through", async (t) => {
     const queue = await newQueue([1]);
     const spy = new Spy(t);

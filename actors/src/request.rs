@@ -57,6 +57,8 @@ pub struct PollResponse {
     /// The positions after this response.
     pub cursor: String,
     pub generation: i32,
+    /// How long a shared poll has waited behind others although there were records for it.
+    pub queueing_delay: Duration,
     /// The acknowledgement that tells the session that the client's connection has taken the
     /// response. Acknowledge it when the whole body was sent. If it is dropped before, the response
     /// counts as lost.

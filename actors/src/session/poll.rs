@@ -487,14 +487,36 @@ impl SessionActor {
             .poll_wait
             .observe(waiting.received_at.elapsed().as_secs_f64());
         self.idle_timer.reset();
+        // Unread offsets alone prove nothing: they may be those of an open transaction.
+        let is_behind = records > 0 && self.has_records_for_waiting_polls(records);
+        self.polls.set_behind(is_behind);
+        let queueing_delay = self.polls.queueing_delay(&waiting);
         // If the client is gone, the response is dropped here, and this reports it as lost.
         let _ = waiting.reply.send(Ok(PollResponse {
             body: response.into_chunks(&self.env.chunk_pool),
             record_count: records,
             cursor,
             generation,
+            queueing_delay,
             delivery_ack,
         }));
+    }
+
+    /// Returns whether polls wait, and Kafka has a record for each of them after those in flight.
+    fn has_records_for_waiting_polls(&self, in_flight: usize) -> bool {
+        let Some(connection) = &self.member.connection else {
+            return false;
+        };
+        let waiting = self.polls.iter().count() as i64;
+        if waiting == 0 {
+            return false;
+        }
+        let positions = self.member.state.positions();
+        let unread = positions.iter().filter_map(|(topic_partition, position)| {
+            let end = connection.consumer.cached_end(&topic_partition)?;
+            Some(end.get() - position.get())
+        });
+        unread.sum::<i64>() >= waiting + in_flight as i64
     }
 
     /// Ends the poll with this id because its time is over.

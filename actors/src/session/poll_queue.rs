@@ -17,6 +17,8 @@ use crate::{PollRequest, PollResponse, SessionError};
 pub(super) struct PollQueue {
     polls: VecDeque<WaitingPoll>,
     last_id: u64,
+    /// Since when the polls wait for each other, and not for records.
+    behind_since: Option<Instant>,
 }
 
 impl PollQueue {
@@ -93,6 +95,23 @@ impl PollQueue {
         self.polls
             .retain(|poll| std::mem::take(&mut is_current) || !poll.reply.is_closed());
         self.polls.len().saturating_sub(1)
+    }
+
+    /// Notes whether there are records for all waiting polls.
+    pub(super) fn set_behind(&mut self, is_behind: bool) {
+        if is_behind {
+            self.behind_since.get_or_insert_with(Instant::now);
+        } else {
+            self.behind_since = None;
+        }
+    }
+
+    /// Returns how long a poll has waited for the others.
+    pub(super) fn queueing_delay(&self, poll: &WaitingPoll) -> Duration {
+        match self.behind_since {
+            Some(since) => since.max(poll.received_at).elapsed(),
+            None => Duration::ZERO,
+        }
     }
 
     /// Answers all polls behind the current one with this error.
@@ -264,6 +283,18 @@ mod tests {
         queue.refuse_all(&SessionError::Superseded);
         assert_eq!(error_of(first), Some(SessionError::Superseded));
         assert!(queue.current().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_poll_is_delayed_only_while_there_are_records_for_it() {
+        let mut queue = PollQueue::default();
+        let _waiting = push(&mut queue, WAIT);
+        let poll = queue.take_current().unwrap();
+        for (is_behind, expected) in [(false, 0), (true, 1), (true, 2), (false, 0)] {
+            queue.set_behind(is_behind);
+            tokio::time::advance(WAIT).await;
+            assert_eq!(queue.queueing_delay(&poll), expected * WAIT);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ use crate::AdminToken;
 use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
+use crate::overload::Windows;
 use crate::peer::{ForwardMetrics, PeerClient, credentials};
 use crate::readiness::ReadinessLog;
 use crate::request::memory::RequestMemory;
@@ -26,6 +27,7 @@ pub struct AppState {
     /// The limit on the memory for request bodies, except those of produce requests.
     pub(crate) request_memory: RequestMemory,
     pub(crate) recorder: RequestRecorder,
+    pub(crate) windows: Windows,
     pub http_metrics: HttpMetrics,
     /// The open streams of topics and of sessions.
     pub streams: OpenStreams,
@@ -54,6 +56,7 @@ impl AppState {
             admin_token: AdminToken::random(),
             request_memory: RequestMemory::new(&config.limits),
             recorder: RequestRecorder::new(&config.http, DecisionMetrics::register(metrics)?),
+            windows: Windows::default(),
             http_metrics: HttpMetrics::register(metrics)?,
             streams: OpenStreams::register(max_streams, metrics)?,
             readiness: ReadinessLog::default(),

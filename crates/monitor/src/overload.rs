@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
-use sluice_types::PrincipalName;
+use sluice_types::{GroupId, PrincipalName};
 use tokio::time::Instant;
 
 use crate::AlertKind;
@@ -50,18 +50,6 @@ impl Activity {
             Self::Other => "other",
         }
     }
-
-    fn remedy(self) -> &'static str {
-        match self {
-            Self::Write => "Send more records in each request, or add nodes.",
-            Self::Poll => "Raise max_records, or add nodes.",
-            Self::Receive => {
-                "Raise max_records, or give the node more CPU. One node serves a queue, so more workers do not help."
-            }
-            Self::Subscribe => "Keep sessions open instead of creating new ones, or add nodes.",
-            Self::Stream | Self::Other => "Send fewer of them, or add nodes.",
-        }
-    }
 }
 
 /// The requests that have one share of a busy node.
@@ -72,6 +60,27 @@ pub struct Flow {
     pub activity: Activity,
     /// The queue of a receive request, and otherwise the first topic, if it is known.
     pub target: Option<Arc<str>>,
+    /// The group of polls that share a session.
+    pub group: Option<GroupId>,
+}
+
+impl Flow {
+    fn remedy(&self) -> &'static str {
+        match self.activity {
+            Activity::Write => {
+                "Send more records in each request, or add nodes. If the node has CPU time left, Kafka is the limit."
+            }
+            Activity::Poll if self.group.is_some() => {
+                "Raise max_records. The calls of a group are served one after another, so more clients do not help."
+            }
+            Activity::Poll => "Raise max_records, or add nodes.",
+            Activity::Receive => {
+                "Raise max_records, or give the node more CPU. One node serves a queue, so more workers do not help."
+            }
+            Activity::Subscribe => "Keep sessions open instead of creating new ones, or add nodes.",
+            Activity::Stream | Activity::Other => "Send fewer of them, or add nodes.",
+        }
+    }
 }
 
 impl fmt::Display for Flow {
@@ -81,6 +90,9 @@ impl fmt::Display for Flow {
             (Some(queue), Activity::Receive) => write!(out, " for the queue {queue}")?,
             (Some(topic), _) => write!(out, " for the topic {topic}")?,
             (None, _) => {}
+        }
+        if let Some(group) = &self.group {
+            write!(out, " in the group {group}")?;
         }
         match &self.principal {
             Some(principal) => write!(out, " from {principal}"),
@@ -141,7 +153,7 @@ impl Overload {
         } else if recent.len() < MAX_FLOWS {
             tracing::warn!(
                 work = %flow,
-                remedy = flow.activity.remedy(),
+                remedy = flow.remedy(),
                 "the node is busy, and refuses requests"
             );
             recent.insert(flow, Refusals { count: 1, last_at });
@@ -153,7 +165,7 @@ impl Overload {
         let mut recent = self.recent.lock();
         recent.retain(|_, refusals| refusals.last_at.elapsed() < REPORTED_TIME);
         let (flow, _) = recent.iter().max_by_key(|(_, refusals)| refusals.count)?;
-        let remedy = flow.activity.remedy();
+        let remedy = flow.remedy();
         let detail = format!(
             "More requests arrive than can be served. Most of the refused ones are {flow}. {remedy}"
         );
@@ -173,6 +185,7 @@ mod tests {
                 principal: Some("shop".parse().unwrap()),
                 activity: Activity::Receive,
                 target: Some(queue.into()),
+                group: None,
             });
         }
         let detail = overload.check().unwrap().detail;

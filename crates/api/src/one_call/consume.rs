@@ -305,6 +305,7 @@ async fn consume(
         principal: request.caller().sharing_principal().cloned(),
     };
     let response = session.poll(poll, times.work_deadline).await?;
+    request.report_queueing_delay(response.queueing_delay);
     let caller = request.caller_after_wait()?;
     caller
         .check(&input.required_rights())

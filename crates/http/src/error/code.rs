@@ -183,7 +183,7 @@ codes! {
 
     "Limits\n\n`limit_name` names the limit that was reached, and `limit` may have its value. With access control, a principal reaches most limits earlier, at [its share](../operate/roles.md). A refused receive request may still have applied its `ack`." {
         NodeBusy = "node_busy", 429, "The node is busy", Node, No, retry_after 1 {
-            cause: "The node, or the owner of the session or queue, is [short of CPU time](../operate/overload.md). No record was written or delivered. A poll of a session has still renewed it and made its commit, and a receive has `ack_results` for its `ack`.",
+            cause: "The node, or the owner of the session or queue, gets [more requests than it can serve](../operate/overload.md). No record was written or delivered. A poll of a session has still renewed it and made its commit, and a receive has `ack_results` for its `ack`.",
             action: "Retry after `Retry-After` plus a random time. If the error recurs, send fewer and larger requests, or add CPU or nodes.",
         }
         Overloaded = "overloaded", 429, "The node is overloaded", Node, No, retry_after 1 {

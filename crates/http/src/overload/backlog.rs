@@ -12,20 +12,7 @@ use sluice_monitor::Flow;
 use sluice_types::PrincipalName;
 use tokio::time::Instant;
 
-use super::Work;
-
-/// The most requests in a short backlog. A few clients cannot overload a node, however slow it is.
-const SHORT_LENGTH: usize = 64;
-
-/// How long the backlog must be longer than that without a break to be standing.
-const STANDING_AFTER: Duration = Duration::from_secs(1);
-
-/// How long it must be short to be no longer standing. Refused clients return within this time.
-const DRAINED_AFTER: Duration = Duration::from_secs(2);
-
-/// How long a request waits that arrives at a standing backlog. Waiting costs no CPU time, while
-/// an earlier refusal would bring its client back earlier.
-const MAX_DELAY: Duration = Duration::from_millis(500);
+use super::{DRAINED_AFTER, MAX_DELAY, SHORT_LENGTH, STANDING_AFTER, Work};
 
 /// How much longer new work waits than continued work of its flow. A strict priority would starve
 /// it on a node that is only fully used.
@@ -273,6 +260,7 @@ mod tests {
             principal: Some(principal.parse().unwrap()),
             activity: Activity::Receive,
             target: Some(queue.into()),
+            group: None,
         }
     }
 

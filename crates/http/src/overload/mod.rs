@@ -5,20 +5,22 @@
 //! begins only a few requests at a time, and does everything else before it begins the next ones.
 //!
 //! ```text
-//!   acknowledgements, commits, probes ─────────────────────────────────▶ handler
-//!   all other requests ──▶ backlog.rs ──┬── a turn (turns.rs) ─────────▶ handler
-//!                                       ├── it has waited too long ────▶ 429 `node_busy`
-//!                                       └── its client has left ───────▶ nothing
+//!   acknowledgements, commits, probes ─────────────────────────────────────────▶ handler
+//!   all other requests ──▶ backlog.rs ──┬── a turn (turns.rs) ──▶ windows.rs ──▶ handler
+//!                                       │                             └─ full ─▶ 429 `node_busy`
+//!                                       ├── it has waited too long ────────────▶ 429 `node_busy`
+//!                                       └── its client has left ───────────────▶ nothing
 //! ```
-//! A request that has begun holds nothing here, so it is no load while it waits for records or for
-//! Kafka. A forwarded request needs a turn on both nodes, and `busy_owners.rs` keeps it from an owner
-//! that has just refused one.
+//! There is one bound, [`MAX_DELAY`]. The backlog keeps it for the wait before a request begins,
+//! and the windows for any wait behind other requests after that. A forwarded request passes both
+//! on both nodes.
 
 mod backlog;
-pub(crate) mod busy_owners;
 mod turns;
+mod windows;
 
 use std::future::pending;
+use std::time::Duration;
 
 use actix_web::http::header::EXPECT;
 use sluice_access_rules::RequiredRights;
@@ -26,14 +28,30 @@ use sluice_admission::audit::AuditedAction;
 use sluice_cluster::operations::CallError;
 use sluice_monitor::{Activity, Flow};
 use sluice_types::{Limit, TopicName};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::turns::Decision;
+use self::windows::{Congestion, Ending};
+pub(crate) use self::windows::{OpenRequest, Windows};
 use crate::connection::SendState;
-use crate::error::Problem;
+use crate::error::{Code, Problem};
 use crate::input::body::discard_rest;
+use crate::reply::Reply;
 use crate::request::context::RequestContext;
 use crate::route::{PortKind, RouteAccess};
+
+/// The most requests in a short queue. A few clients cannot overload a node, however slow it is.
+const SHORT_LENGTH: usize = 64;
+
+/// How long a queue must be longer than that without a break to be standing.
+const STANDING_AFTER: Duration = Duration::from_secs(1);
+
+/// How long it must be short to be no longer standing. Refused clients return within this time.
+const DRAINED_AFTER: Duration = Duration::from_secs(2);
+
+/// The bound on the delay in a standing queue, and the time after which a request is refused.
+/// Waiting costs no CPU time, while an earlier refusal would bring its client back earlier.
+const MAX_DELAY: Duration = Duration::from_millis(500);
 
 /// The relation of a request to the earlier ones of its client, for a busy node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,15 +99,63 @@ impl RequestContext {
         }
         self.stop_if_client_has_left().await;
         let has_had_turn = std::mem::replace(&mut self.has_had_turn, true);
-        if has_had_turn || self.routed().refusal.is_some() || turns::try_take() {
+        if has_had_turn || self.routed().refusal.is_some() {
             return Ok(());
         }
-        // Boxed, because the future would enlarge that of every request.
-        match Box::pin(self.wait_for_turn(work, required)).await {
+        let decision = if turns::try_take() {
+            Decision::Begin
+        } else {
+            // Boxed, because the future would enlarge that of every request.
+            Box::pin(self.wait_for_turn(work, required)).await
+        };
+        match decision {
+            Decision::Begin if work == Work::New => self.enter_window(required).await,
             Decision::Begin => Ok(()),
             Decision::Refuse => self.refuse(work, Limit::QueueingDelay),
             Decision::Expire => Err(CallError::TimedOut.into()),
         }
+    }
+
+    async fn enter_window(&mut self, required: &RequiredRights<'_>) -> Result<(), Problem> {
+        match self.state().windows.open(self.flow(required)) {
+            Ok(open) => {
+                self.open = Some(open);
+                return Ok(());
+            }
+            Err(Congestion::ThisNode) => {
+                let overload = &self.state().monitor.overload;
+                overload.count_refusal(self.flow(required));
+            }
+            // The alert is that of the owner.
+            Err(Congestion::Owner) => {}
+        }
+        let times = self.times();
+        let rest = MAX_DELAY.saturating_sub(times.received_at.elapsed());
+        sleep(rest.min(times.work_deadline.remaining() / 2)).await;
+        Err(Limit::QueueingDelay.into())
+    }
+
+    /// Reports how long a poll has waited behind others although there were records for it.
+    pub fn report_queueing_delay(&self, delay: Duration) {
+        if let Some(open) = &self.open {
+            open.report_delay(delay);
+        }
+    }
+
+    /// Tells the window of the request's flow how the request has ended.
+    pub(crate) fn leave_window(&mut self, result: &Result<Reply, Problem>) {
+        let Some(open) = self.open.take() else {
+            return;
+        };
+        let code = match result {
+            Ok(reply) => reply.code,
+            Err(problem) => Some(problem.code),
+        };
+        open.end(match code {
+            None => Ending::Served,
+            Some(Code::NodeBusy) => Ending::RefusedByOwner,
+            Some(_) => Ending::Failed,
+        });
     }
 
     fn refuse(&mut self, work: Work, limit: Limit) -> Result<(), Problem> {
@@ -122,7 +188,7 @@ impl RequestContext {
     }
 
     /// Probes and operators are always served, and so are requests that only end work.
-    pub(crate) fn is_refusable(&self) -> bool {
+    fn is_refusable(&self) -> bool {
         let ends_work = match self.route.audit {
             AuditedAction::Delete | AuditedAction::EndSession => true,
             // That of a session is its commit.
@@ -146,16 +212,21 @@ impl RequestContext {
         }
     }
 
-    pub(crate) fn flow(&self, required: &RequiredRights<'_>) -> Flow {
+    fn flow(&self, required: &RequiredRights<'_>) -> Flow {
         let activity = self.activity();
         let target = match activity {
             Activity::Receive => required.group_or_queue().map(|queue| queue.as_str().into()),
             _ => self.main_topic(required).map(|topic| topic.as_str().into()),
         };
+        let group = match activity {
+            Activity::Poll => required.group.cloned(),
+            _ => None,
+        };
         Flow {
             principal: self.caller().sharing_principal().cloned(),
             activity,
             target,
+            group,
         }
     }
 

@@ -144,6 +144,7 @@ mod tests {
             principal: None,
             activity: Activity::Write,
             target: None,
+            group: None,
         };
         wait(flow, Work::New, Deadline::after(time)).await
     }

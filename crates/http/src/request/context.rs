@@ -31,6 +31,7 @@ use crate::input::body::{
 };
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, NoFields, json};
+use crate::overload::OpenRequest;
 use crate::peer::heads::{CallHead, InputHead};
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;
@@ -87,6 +88,8 @@ pub struct RequestContext {
     pub(crate) place: Result<(), Limit>,
     pub(crate) is_acknowledgement: bool,
     pub(crate) has_had_turn: bool,
+    /// Set while it counts in the window of its flow.
+    pub(crate) open: Option<OpenRequest>,
     /// `None` for a call of another node.
     pub(crate) connection: Option<SendState>,
 }
@@ -152,6 +155,7 @@ impl RequestContext {
             place: Ok(()),
             is_acknowledgement: false,
             has_had_turn: false,
+            open: None,
             connection: None,
         }
     }
@@ -507,6 +511,9 @@ Problem::new(Code::RouteNotFound, detail)
         };
         let limit = self.max_records_bytes();
         let body = self.receive_body(payload, limit, reserve).await?;
+        if let Some(open) = &mut self.open {
+            open.note_body();
+        }
         let Some(codec) = codec else {
             return Ok((body, buffered_bytes));
         };

@@ -13,12 +13,11 @@ use sluice_cluster::operations::{
     Attempt, CallError, Effect, PeerError, PeerResponse, RoutedOperation, TargetGone, route,
 };
 use sluice_cluster::ownership::{self, RoutedRequest, ServedBy, SessionLeft};
-use sluice_types::{ConsumerId, Limit};
+use sluice_types::ConsumerId;
 
 use super::dispatch::admit;
 use super::{Input, parse};
 use crate::error::{Code, Problem};
-use crate::overload::{Work, busy_owners};
 use crate::peer::OutgoingCall;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
@@ -123,6 +122,7 @@ pub async fn serve_at_owner<I: RoutedInput>(
         Err(CallError::Session(error)) => input.respond_without_target(error, &request),
         Err(error) => Err(error.into()),
     };
+    request.leave_window(&result);
     conclude(&request, request.routed(), request.route.path, result)
 }
 
@@ -169,14 +169,6 @@ where
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Self::Output>, PeerError> {
         let request = &*self.request;
-        let owner = &attempt.owner.node.name;
-        let flow = || request.flow(&self.input.required_rights());
-        let is_new_work = self.input.work() == Work::New && request.is_refusable();
-        if is_new_work && busy_owners::is_busy(owner, flow) {
-            let refusal = Problem::from(Limit::QueueingDelay);
-            let applied = refusal.code.applied();
-            return Ok(PeerResponse::Responded(Err(refusal), Some(applied)));
-        }
         let call = self.request.call();
         let mut body = OutgoingCall::encode_arguments(self.input)?;
         body.extend(request.attachment().cloned());
@@ -189,12 +181,6 @@ where
         };
         let sending = request.state().peers.send(&call, outgoing, attempt);
         let response = sending.await?;
-        if let PeerResponse::Responded(reply, _) = &response
-            && reply.code == Some(Code::NodeBusy)
-            && is_new_work
-        {
-            busy_owners::note_refusal(owner, flow());
-        }
         Ok(response.map(Ok))
     }
 }

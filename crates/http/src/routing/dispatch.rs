@@ -127,9 +127,12 @@ pub async fn serve_here<I: Input>(
     run: impl AsyncFnOnce(&RequestContext, I) -> Result<Reply, Problem>,
 ) -> Result<Reply, Problem> {
     let input = parse(&mut request).await?;
-    // Pinned here, because a future that is passed on by value is copied, and this one can be large.
-    let running = pin!(run(&request, input));
-    timeout_at(request.times().client_deadline, running)
-        .await
-        .unwrap_or_else(|_| Err(request.timeout_problem()))
+    let finished = {
+        // Pinned here, because a future that is passed on by value is copied, and this one can be large.
+        let running = pin!(run(&request, input));
+        timeout_at(request.times().client_deadline, running).await
+    };
+    let result = finished.unwrap_or_else(|_| Err(request.timeout_problem()));
+    request.leave_window(&result);
+    result
 }

@@ -392,6 +392,9 @@ async fn the_messages_of_a_queue_are_found_redriven_and_replayed() {
         .expect(&command("cancel", "--key k"), 0, "cancelled: 0.")
         .await;
 
+    let preview = command("replay", "--dry-run --from 2020-01-01T01:00:00+01:00");
+    let printed = shell.expect(&preview, 0, "from 2020-01-01T00:00:00Z").await;
+    assert!(printed.contains("those of the records"), "{printed}");
     let replay = command("replay", "--include-cancelled --from earliest");
     shell.expect(&replay, 64, "until latest: 2.").await;
     shell

@@ -164,9 +164,9 @@ async fn what_sessions_do_is_counted() {
     .await;
 }
 
-/// Nobody receives from this queue.
+/// The depth needs no worker.
 #[tokio::test]
-async fn the_depth_of_a_queue_is_reported() {
+async fn the_depth_and_the_deliveries_of_a_queue_are_reported() {
     let kafka = TestKafka::shared().await;
     let node = TestNode::builder().kafka(kafka);
     let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s");
@@ -179,6 +179,20 @@ async fn the_depth_of_a_queue_is_reported() {
         (seen == 7.0).then_some(()).ok_or(seen)
     })
     .await;
+
+    let messages = queue.receive_count(3, json!({})).await;
+    queue.ack(&messages[..2]).await;
+    queue.finish("release", &messages[2..], json!({})).await;
+    let name = queue.name();
+    for (result, count) in [("finished", 2.0), ("failed", 1.0)] {
+        let series =
+            format!(r#"sluice_queue_deliveries_total{{queue="{name}",result="{result}"}}"#);
+        eventually(DEADLINE, &series, async || {
+            let seen = metrics(&node).await.value(&series);
+            (seen == count).then_some(()).ok_or(seen)
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

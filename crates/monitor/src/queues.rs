@@ -367,6 +367,23 @@ mod tests {
     }
 
     #[test]
+    fn lost_records_are_an_alert_for_an_hour() {
+        let spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
+        let kinds_after = |lost_ms| {
+            let status = QueueStatus {
+                depth: Some(0),
+                lost: 3,
+                lost_ms: Some(lost_ms),
+                ..QueueStatus::default()
+            };
+            let found = CheckedQueue::new(status, None, 0).alerts(&spec, false, 30_000, 0);
+            Vec::from_iter(found.iter().map(|alert| alert.kind))
+        };
+        assert_eq!(kinds_after(3_599_999), [AlertKind::MessagesLost]);
+        assert!(kinds_after(3_600_000).is_empty());
+    }
+
+    #[test]
     fn a_message_that_waits_for_too_long_is_an_alert_unless_the_queue_is_paused() {
         let mut spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
         let kinds = |spec: &QueueSpec, oldest_waiting_ms| {

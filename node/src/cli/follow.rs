@@ -89,11 +89,11 @@ impl Args {
     }
 
     /// Timestamps need not rise with the offsets, so such a record does not end the stream.
-    fn is_too_late(&self, record: &Line<'_>) -> bool {
+    fn is_too_late(&self, record: &Record<'_>) -> bool {
         let Some(LogTime::At(end)) = self.until else {
             return false;
         };
-        record.timestamp >= Some(end.cast_signed())
+        record.timestamp >= end.cast_signed()
     }
 
     /// Names a format that the user has chosen, so that `produce` does not take its output for the bytes.
@@ -105,15 +105,31 @@ impl Args {
     }
 }
 
-/// A line of the stream: a record, or with `event` something else. Keys and values stay as they are
-/// written, because parsing would round their numbers.
+/// The members that all lines of a stream can have.
 #[derive(Deserialize)]
-struct Line<'a> {
-    event: Option<String>,
+struct Line {
+    /// `None` for a record.
+    event: Option<Event>,
     cursor: Option<String>,
-    partition: Option<i32>,
-    offset: Option<i64>,
-    timestamp: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Event {
+    Position,
+    End,
+    Problem,
+    #[serde(other)]
+    Other,
+}
+
+/// A line with a record. Keys and values stay as they are written, because parsing would round their
+/// numbers.
+#[derive(Deserialize)]
+struct Record<'a> {
+    partition: i32,
+    offset: i64,
+    timestamp: i64,
     #[serde(borrow)]
     key: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -123,8 +139,26 @@ struct Line<'a> {
     headers: Option<&'a RawValue>,
 }
 
+/// Formats a record for people.
+fn record_text(record: &Record<'_>, format: Option<&str>) -> String {
+    let Record {
+        partition, offset, ..
+    } = record;
+    let key = record.key.map_or("null", RawValue::get);
+    let value = value_text(record, format);
+    let encoding = match &record.value_encoding {
+        Some(encoding) => format!(" ({encoding})"),
+        None => String::new(),
+    };
+    let headers = match record.headers.map(RawValue::get) {
+        None | Some("{}") => "",
+        Some(headers) => headers,
+    };
+    printable(format!("{partition}/{offset}  {key}  {value}{encoding}  {headers}").trim())
+}
+
 /// Formats the value of a record for people. Without a chosen format, a text that is JSON has no quotes.
-fn value_text(record: &Line<'_>, format: Option<&str>) -> String {
+fn value_text(record: &Record<'_>, format: Option<&str>) -> String {
     let Some(value) = record.value.map(RawValue::get) else {
         return match format {
             None | Some("string" | "binary") => "(tombstone)".to_owned(),
@@ -209,34 +243,29 @@ fn print_line(
     cursor: &mut Option<String>,
 ) -> Result<(), Failure> {
     let unexpected = |error| client.unexpected(&error);
-    let line: Line<'_> = serde_json::from_str(text).map_err(unexpected)?;
-    *cursor = line.cursor.clone().or(cursor.take());
-    let output = match line.event.as_deref() {
-        None if args.is_too_late(&line) => return Ok(()),
-        None if client.prints_json => args.json_line(text),
-        None => {
-            let key = line.key.map_or("null", RawValue::get);
-            let value = value_text(&line, args.value_format.as_deref());
-            let partition = line.partition.unwrap_or(0);
-            let offset = line.offset.unwrap_or(0);
-            let encoding = line
-                .value_encoding
-                .map_or(String::new(), |it| format!(" ({it})"));
-            let headers = line.headers.map(RawValue::get).filter(|it| *it != "{}");
-            let headers = headers.unwrap_or_default();
-            printable(format!("{partition}/{offset}  {key}  {value}{encoding}  {headers}").trim())
-        }
-        Some("position") => return Ok(()),
+    let line: Line = serde_json::from_str(text).map_err(unexpected)?;
+    *cursor = line.cursor.or(cursor.take());
+    let record: Record<'_> = match line.event {
+        None => serde_json::from_str(text).map_err(unexpected)?,
+        Some(Event::Position) => return Ok(()),
         // A stream that is complete ends without this event.
-        Some("end") => return Err(Failure::new(EXIT_UNAVAILABLE, "The node is stopping.")),
-        Some("problem") => {
+        Some(Event::End) => return Err(Failure::new(EXIT_UNAVAILABLE, "The node is stopping.")),
+        Some(Event::Problem) => {
             let problem = serde_json::from_str(text).map_err(unexpected)?;
             return Err(Failure::of_problem(problem));
         }
-        Some(_) => {
+        Some(Event::Other) => {
             print_stderr(text);
             return Ok(());
         }
+    };
+    if args.is_too_late(&record) {
+        return Ok(());
+    }
+    let output = if client.prints_json {
+        args.json_line(text)
+    } else {
+        record_text(&record, args.value_format.as_deref())
     };
     writeln!(stdout(), "{output}").map_err(|error| match error.kind() {
         // As in `sluice follow orders | head`.

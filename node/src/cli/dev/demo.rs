@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use sluice_runtime::http_client_builder;
 use tokio::time::sleep;
@@ -31,7 +33,8 @@ pub(super) fn start(http: SocketAddr) {
     let Ok(client) = http_client_builder().no_proxy().build() else {
         return tracing::error!("the sample clients cannot start");
     };
-    let api = Api(client, format!("{}/api", usable_url(http)));
+    let url = format!("{}/api", usable_url(http));
+    let api = Api { client, url };
     tokio::spawn(async move {
         let consuming = join_all(CONSUMERS.map(|consumer| consume(&api, consumer)));
         let working = join_all((0..WORKERS).map(|_| work(&api)));
@@ -39,16 +42,38 @@ pub(super) fn start(http: SocketAddr) {
     });
 }
 
-/// A client and the URL of the API.
-struct Api(reqwest::Client, String);
+struct Api {
+    client: reqwest::Client,
+    url: String,
+}
 
 impl Api {
-    async fn post(&self, path: &str, body: Value) -> Option<Value> {
-        let request = self.0.post(format!("{}/{path}", self.1));
-        let request = request.header("content-type", "application/json");
-        let response = request.body(body.to_string()).send().await.ok()?;
-        serde_json::from_slice(&response.error_for_status().ok()?.bytes().await.ok()?).ok()
+    /// Returns `None` if the request fails, as it may while a node is killed.
+    async fn fetch<T: DeserializeOwned>(&self, path: &str, body: Value) -> Option<T> {
+        let request = self.client.post(format!("{}/{path}", self.url));
+        let response = request.json(&body).send().await.ok()?;
+        response.error_for_status().ok()?.json().await.ok()
     }
+
+    async fn post(&self, path: &str, body: Value) {
+        self.fetch::<IgnoredAny>(path, body).await;
+    }
+}
+
+#[derive(Deserialize)]
+struct Polled {
+    cursor: String,
+}
+
+#[derive(Deserialize)]
+struct Received {
+    messages: Vec<Message>,
+}
+
+#[derive(Deserialize)]
+struct Message {
+    receipt: String,
+    offset: u64,
 }
 
 /// The other sample records pass no node, so the console does not count them as written.
@@ -64,14 +89,16 @@ async fn consume(api: &Api, (id, group, topic, work_seconds): (&str, &str, &str,
     let subscribe = json!({
         "consumer_id": id, "group_id": group, "topics": [topic], "auto_offset_reset": "earliest",
     });
-    let [poll, commit] = ["consume", "commit"].map(|it| format!("consumers/{id}/{it}"));
+    let poll = format!("consumers/{id}/consume");
+    let commit = format!("consumers/{id}/commit");
     let max_records = if work_seconds == 0 { 100 } else { 1 };
     loop {
         api.post("consumers/subscribe", subscribe.clone()).await;
-        while let Some(response) = api.post(&poll, json!({"max_records": max_records})).await {
+        while let Some(Polled { cursor }) =
+            api.fetch(&poll, json!({"max_records": max_records})).await
+        {
             sleep(Duration::from_secs(work_seconds)).await;
-            api.post(&commit, json!({"cursor": response["cursor"]}))
-                .await;
+            api.post(&commit, json!({"cursor": cursor})).await;
         }
         sleep(RETRY_DELAY).await;
     }
@@ -80,16 +107,16 @@ async fn consume(api: &Api, (id, group, topic, work_seconds): (&str, &str, &str,
 async fn work(api: &Api) {
     loop {
         let receive = json!({"topics": ["orders"]});
-        let Some(response) = api.post("queues/invoices/receive", receive).await else {
+        let Some(Received { messages }) = api.fetch("queues/invoices/receive", receive).await
+        else {
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let message = &response["messages"][0];
-        let Some(offset) = message["offset"].as_u64() else {
+        let Some(message) = messages.first() else {
             continue;
         };
-        let mut body = json!({"receipts": [message["receipt"]]});
-        if offset.is_multiple_of(REJECT_ONE_IN) {
+        let mut body = json!({"receipts": [message.receipt]});
+        if message.offset.is_multiple_of(REJECT_ONE_IN) {
             body["reason"] = json!("the customer has no billing address");
             api.post("queues/invoices/reject", body).await;
         } else {

@@ -60,12 +60,16 @@ impl Step {
         for record in records {
             let payloads = PayloadWriter { format, schemas };
             match convert(record, feed, spec, payloads, allowance) {
-                Ok(Ok(json)) => {
-                    let event = json.as_ref().map(|it| it.len() as u64 + size.cursor_bytes);
-                    step.bytes += record.size.max(event.unwrap_or(0));
-                    step.json.push(json);
+                Ok(Converted::Json(json)) => {
+                    let event_bytes = json.len() as u64 + size.cursor_bytes;
+                    step.bytes += record.size.max(event_bytes);
+                    step.json.push(Some(json));
                 }
-                Ok(Err(missing)) => {
+                Ok(Converted::FilteredOut) => {
+                    step.bytes += record.size;
+                    step.json.push(None);
+                }
+                Ok(Converted::NeedsSchema(missing)) => {
                     step.missing = Some(missing);
                     break;
                 }
@@ -80,18 +84,26 @@ impl Step {
     }
 }
 
+/// The result for one record.
+enum Converted {
+    Json(Bytes),
+    FilteredOut,
+    NeedsSchema(SchemaId),
+}
+
 fn convert(
     record: &Record,
     feed: &Feed,
     spec: &StreamSpec,
     payloads: PayloadWriter<'_>,
     allowance: &mut Allowance,
-) -> Result<Result<Option<Bytes>, SchemaId>, Stop> {
+) -> Result<Converted, Stop> {
     thread_local!(static SCRATCH: RefCell<Vec<u8>> = RefCell::default());
     let borrowed = record.borrow(feed.topic.as_str());
     match allowance.run(|| payloads.select(&borrowed, &spec.filter))? {
         Ok(true) => {}
-        other => return Ok(other.map(|_| None)),
+        Ok(false) => return Ok(Converted::FilteredOut),
+        Err(missing) => return Ok(Converted::NeedsSchema(missing)),
     }
     let encode = |allowance: &mut Allowance| {
         // A worker has too many streams to try that for each.
@@ -118,7 +130,7 @@ fn convert(
     } else {
         encode(allowance)?
     };
-    Ok(Ok(Some(json)))
+    Ok(Converted::Json(json))
 }
 
 /// The large JSON that streams are sending. It stays in memory until the slowest client has it,

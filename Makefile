@@ -54,7 +54,7 @@ soak-failover: ## run the long tests of failover
 
 soak-queues: ## run the long tests of queues
 	$(SERIAL_TESTS) --ignored queues::
-	SLUICE_SIMULATIONS=10000 $(CARGO) test --workspace --locked --lib -- --include-ignored simulation::
+	SLUICE_SIMULATIONS=10000 $(CARGO) test --locked --profile simulation -p sluice-queues --lib -- --include-ignored simulation::
 
 soak-transactions: ## run the long tests of transactions
 	$(SERIAL_TESTS) --ignored transactions::

@@ -50,7 +50,7 @@ fn the_retries_of_a_large_backlog_stay_within_the_memory() {
 }
 
 #[test]
-#[ignore = "takes four minutes: make soak"]
+#[ignore = "100,000 messages for six simulated hours: make soak"]
 fn no_message_of_a_large_backlog_dies_in_an_outage_of_six_hours() {
     run(3, outlast_outage(100_000, secs(6 * 3_600), SMALL_NODE));
 }

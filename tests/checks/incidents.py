@@ -135,7 +135,7 @@ class Incidents:
         page.sees("An open transaction of the producer", "holds back 301 records", within=".empty")
         page.look("held-back")
         page.open("topics/transfers", "Retention\nUnlimited", "Groups\naudit", "0\t0\t0\t301")
-        page.sees("holds back 301 records", without="No record so far")
+        page.sees("holds back 301 records", without="No records yet")
         page.look("topic-held-back")
         page.open("topics/mails", "Queues\nmails")
         for session, sentence in [("hangs-1", HANG), ("audit-1", TRANSACTION), ("indexer-1", CRASH)]:

@@ -74,8 +74,7 @@ impl NodeRules {
         own.extend(self.of_events(snapshot, now));
         if nodes.iter().any(|it| it.id.name == *name && it.is_excluded) {
             own.retain(|it| !matches!(it.kind, AlertKind::KafkaUnreachable | AlertKind::NotReady));
-            let detail =
-                "Does not reach Kafka reliably, or the leader does not reach it. It gets no work.";
+            let detail = "It gets no work, because it cannot reach Kafka reliably or the leader cannot reach it.";
             own.push(warning(AlertKind::NodeExcluded, detail));
         }
         let own = own.into_iter().map(|it| it.of_nodes(vec![name.clone()]));

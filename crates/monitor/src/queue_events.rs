@@ -106,7 +106,7 @@ impl Monitor {
         for (name, queue) in now {
             let Some(old) = before.get(name) else {
                 let topics = Vec::from_iter(queue.spec.topics.iter().map(|it| it.as_str()));
-                let detail = format!("Reads {}.", topics.join(", "));
+                let detail = format!("It reads {}.", topics.join(", "));
                 add(name, queue, EventKind::QueueCreated, detail);
                 continue;
             };
@@ -162,7 +162,10 @@ fn change_of_spec(old: &QueueSpec, new: &QueueSpec) -> Option<(EventKind, &'stat
             "Deliveries stop until it is resumed.",
         ))
     } else if old.is_paused && !new.is_paused {
-        Some((EventKind::QueueResumed, "Deliveries continue."))
+        Some((
+            EventKind::QueueResumed,
+            "Messages are being delivered again.",
+        ))
     } else if old != new {
         Some((EventKind::QueueChanged, "Its settings were changed."))
     } else {

@@ -36,7 +36,7 @@ impl Recorder {
         let what = match change {
             SessionChange::Created => {
                 self.clients.forget(&session.id);
-                let detail = format!("Joins the group {}.", session.spec.group_id);
+                let detail = format!("Joined the group {}.", session.spec.group_id);
                 (EventKind::Created, "subscribed", detail)
             }
             SessionChange::Opened => self.opened(session),
@@ -89,8 +89,14 @@ impl Recorder {
         };
         let none = Partitions::new();
         let (reason, before) = before.map_or(("joined", &none), |it| ("changed", it));
-        let empty = now.is_empty().then(|| "Has no partitions.".to_owned());
-        let parts = [list("Gets", now, before), list("Loses", before, now), empty];
+        let empty = now
+            .is_empty()
+            .then(|| "No partitions are assigned.".to_owned());
+        let parts = [
+            list("Was assigned", now, before),
+            list("Gave up", before, now),
+            empty,
+        ];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");
         let event = self.event(of, (EventKind::Rebalanced, reason, detail));
         self.events.add(Arc::new(event), true);
@@ -108,7 +114,7 @@ impl Recorder {
         });
         match owner {
             Some(owner) if owner.id == session.owner => {
-                let detail = "Continues with a new Kafka consumer.".to_owned();
+                let detail = "Restarted with a new Kafka consumer.".to_owned();
                 (EventKind::Reopened, "restarted", detail)
             }
             Some(owner) if owner.is_excluded => {
@@ -164,19 +170,33 @@ impl Recorder {
                 NodeState::Alive if node.is_excluded => (
                     EventKind::NodeExcluded,
                     "unreachable",
-                    "Does not reach Kafka or cannot be reached, so it gets no work.",
+                    "The node is unreachable or cannot reach Kafka, so it gets no work.",
                 ),
-                NodeState::Alive if node.revision == 0 => {
-                    (EventKind::NodeAlive, "joined", "Has joined the cluster.")
-                }
-                NodeState::Alive => (EventKind::NodeAlive, "resumed", "Gets sessions again."),
-                NodeState::Draining => {
-                    (EventKind::NodeDraining, "drain", "Hands its sessions over.")
-                }
-                NodeState::Dead if node.died_while_draining => {
-                    (EventKind::NodeLeft, "stopped", "Has stopped after a drain.")
-                }
-                NodeState::Dead => (EventKind::NodeDead, "no_heartbeat", "Was declared dead."),
+                NodeState::Alive if node.revision == 0 => (
+                    EventKind::NodeAlive,
+                    "joined",
+                    "The node joined the cluster.",
+                ),
+                NodeState::Alive => (
+                    EventKind::NodeAlive,
+                    "resumed",
+                    "The node accepts sessions again.",
+                ),
+                NodeState::Draining => (
+                    EventKind::NodeDraining,
+                    "drain",
+                    "The node is handing over its sessions.",
+                ),
+                NodeState::Dead if node.died_while_draining => (
+                    EventKind::NodeLeft,
+                    "stopped",
+                    "The node stopped after a drain.",
+                ),
+                NodeState::Dead => (
+                    EventKind::NodeDead,
+                    "no_heartbeat",
+                    "The node was declared dead.",
+                ),
             };
             let event = Event {
                 id: format!("{:x}-state{}", node.id.incarnation.get(), node.revision),
@@ -212,7 +232,7 @@ fn stopped(reason: &EndReason) -> What {
         EndReason::LeaseLost => (
             EventKind::Fenced,
             "lease_lost",
-            "Its node has lost contact to the leader.",
+            "Its node has lost contact with the leader.",
         ),
         EndReason::TopicRecreated => (
             EventKind::Failed,

@@ -84,7 +84,7 @@ function SignIn({ error }) {
       ${brand()}
       <h1>Sign in</h1>
       <label>API key or token<input name="key" type="password" autocomplete="off" required autofocus /></label>
-      <p class="faint">Its role needs <code>admin = "read"</code>. It stays in this tab.</p>
+      <p class="faint">You need a role with <code>admin = "read"</code>. The credential is stored only for this browser tab.</p>
       ${error && html`<p class="error" role="alert">${error}</p>`}
       <button class="primary">Sign in</button>
       <button type="button" class="quiet" onClick=${() => start({ key: null, credentials: 'same-origin' })}>

@@ -21,11 +21,11 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   if (body) headers['content-type'] = 'application/json';
   const options = { method, headers, signal, credentials: user.credentials, body: body && JSON.stringify(body) };
   const response = await fetch(path, options).catch(() => {
-    throw failure(method === 'GET' ? 'The node does not respond.' : 'The node did not respond: the outcome is not known.');
+    throw failure(method === 'GET' ? 'The node is not responding.' : 'The node did not respond. Check whether the action took effect before you try again.');
   });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  const error = failure(problem.detail ?? `The status is ${response.status}.`, response.status, Boolean(problem.code));
+  const error = failure(problem.detail ?? `The request failed with status ${response.status}.`, response.status, Boolean(problem.code));
   if (error.status === 401 && user.me) document.dispatchEvent(new CustomEvent('refused', { detail: error.message }));
   throw error;
 }
@@ -41,7 +41,7 @@ export async function get(path, parse = JSON.parse) {
   return response
     .text()
     .then(parse)
-    .catch(() => Promise.reject(failure('The response of the node is incomplete.')));
+    .catch(() => Promise.reject(failure('The node sent an incomplete response.')));
 }
 
 /** Sends a request and returns the JSON of its response; `null` if it has none. */

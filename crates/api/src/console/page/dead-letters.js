@@ -47,7 +47,7 @@ function BulkActions({ name, filter, total, lastAt, suffix = '' }) {
   return html`
     <${Action} onOpen=${freeze} run=${sendPages} done=${checkComplete} label="Redrive${suffix}" question="Redrive ${letters} of ${name}?" path="api/queues/${name}/redrive" body=${body}>
       ${conditions}
-      <p>The workers of this queue get them again. Other readers of its topics do not.</p>
+      <p>They will be delivered to this queue's workers again. Other readers of its topics are not affected.</p>
     <//>
     <${Action} onOpen=${freeze} run=${sendPages} done=${checkComplete} danger label="Discard${suffix}" question="Discard ${letters} of ${name}?" path="api/queues/${name}/discard" body=${body}>
       ${conditions}
@@ -78,7 +78,7 @@ function Reasons({ queue, filter, chosen }) {
           ['', it => html`<${BulkActions} name=${name} filter=${{ ...filter, kind: it.kind }} total=${it.count} lastAt=${it.last_at} />`, 'n'],
         ]} />
       </div>
-      ${other > 0 && html`<div class="pager">${number(other)} more have other errors.</div>`}
+      ${other > 0 && html`<div class="pager">${number(other)} more failed with other errors.</div>`}
     <//>`;
 }
 

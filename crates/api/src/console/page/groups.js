@@ -14,11 +14,11 @@ const measured = at => html`<span class="faint note">${at ? html`Measured ${ago(
 function NativeGroups({ search }) {
   const { data, error } = useData(withQuery('api/groups', { search, native: true, limit: PAGE_SIZE }), 30000);
   const { group_ids: ids = [], total = 0, error: refusal } = data?.native ?? {};
-  const none = refusal ? `They cannot be listed: ${refusal}.` : 'No other group that you may use was found.';
+  const none = refusal ? `These groups cannot be listed: ${refusal}.` : 'There are no other groups that you have access to.';
   return html`
     <${Card} title="Other groups in Kafka" aside=${html`<span class="faint">Native clients, or no session in the last 6 hours</span>`}>
       <${Table} rows=${ids} empty=${error?.message ?? (data ? none : 'Asking Kafka…')} columns=${[['Group', id => to('groups', id), 'name']]} />
-      ${total > ids.length && html`<div class="pager">The first ${ids.length} of ${number(total)}. Search to find the others.</div>`}
+      ${total > ids.length && html`<div class="pager">Showing the first ${ids.length} of ${number(total)}. Search to find the others.</div>`}
     <//>`;
 }
 

@@ -40,7 +40,7 @@ const ACTIONS = {
   },
   reject: { label: 'Reject', path: 'messages/reject', effect: 'It becomes a dead letter, which you can redrive later.', danger: true },
   cancel: { label: 'Cancel message', path: 'cancel', effect: 'It will not be delivered, and does not become a dead letter.', danger: true },
-  redrive: { label: 'Redrive', path: 'redrive', effect: 'The workers of this queue receive it again.' },
+  redrive: { label: 'Redrive', path: 'redrive', effect: 'It will be delivered to the workers again.' },
   discard: { label: 'Discard', path: 'discard', effect: 'It can no longer be redriven. Its record stays in the dead-letter topic.', danger: true },
 };
 
@@ -106,7 +106,7 @@ function Details({ name, message }) {
 export function Message({ name, query }) {
   const selector = parsePosition(query.message);
   const search = useSearch(selector && `api/queues/${name}/messages`, { ...selector, timestamp: query.timestamp }, 'messages', SEARCH_INTERVAL);
-  if (!selector) return html`<${Notice} tone="plain" title="A position has the form orders/0/17." />`;
+  if (!selector) return html`<${Notice} tone="plain" title="Enter a position as topic/partition/offset, such as orders/0/17." />`;
   const { entries = [], isIncomplete } = search.data ?? {};
   const missing = isIncomplete ? 'The search is incomplete. Look up this position under Messages to continue it.' : 'There is no message at this position.';
   return html`<${Page} title=${position(selector)} parent="queues" within=${name} sources=${[search]}>

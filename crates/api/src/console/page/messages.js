@@ -61,7 +61,7 @@ export function Messages({ queue, query }) {
     </div>
     <${Card}>
       <${Table} rows=${search.data?.entries ?? []} rowKey=${message => `${position(message)} ${message.timestamp}`} columns=${columns.filter(Boolean)}
-        empty=${selected ? (search.error?.message ?? (search.data ? 'No message was found.' : 'Searching…')) : 'A position has the form orders/0/17.'} />
+        empty=${selected ? (search.error?.message ?? (search.data ? 'No message was found.' : 'Searching…')) : 'Enter a position as topic/partition/offset, such as orders/0/17.'} />
       <${SearchPager} search=${search} query=${query} />
     <//>`;
 }

@@ -20,7 +20,7 @@ function nodeAction({ name, state, sessions }, nodes) {
   const path = `api/cluster/nodes/${name}`;
   if (state === 'draining') {
     return html`<${Action} key="undrain" label="Undrain" question="End the drain of ${name}?" path="${path}/undrain">
-      <p>The node gets sessions again.</p>
+      <p>The node will accept sessions again.</p>
     <//>`;
   }
   return (
@@ -28,7 +28,7 @@ function nodeAction({ name, state, sessions }, nodes) {
     nodes.length > 1 &&
     html`
       <${Action} key="drain" label="Drain" question="Drain ${name}?" path="${path}/drain">
-        <p>It has ${count(sessions, 'session')}. Other nodes continue them at their exact positions, and this node gets no new ones.</p>
+        <p>It has ${count(sessions, 'session')}. Other nodes will take over at the exact positions, and this node will accept no new sessions.</p>
       <//>`
   );
 }
@@ -52,7 +52,7 @@ function Errors({ samples }) {
   for (const [code, rate] of samples.flatMap(sample => Object.entries(sample.errors))) {
     totals.set(code, (totals.get(code) ?? 0) + rate * 5);
   }
-  return html`<${Table} rows=${[...totals].sort((a, b) => b[1] - a[1])} empty="No request was refused." columns=${[
+  return html`<${Table} rows=${[...totals].sort((a, b) => b[1] - a[1])} empty="No requests were refused." columns=${[
     ['Code', ([code]) => html`<code>${code}</code>`],
     ['Now', ([code]) => `${number(samples.at(-1).errors[code] ?? 0)} /s`, 'n'],
     ['Requests', ([, total]) => number(Math.round(total)), 'n'],

@@ -82,7 +82,7 @@ export function Page({ title, parent, within, sources, actions, children }) {
   const [main] = sources;
   const stale = sources.find(source => source.isStale);
   const refused = sources.find(source => source.error && !source.isStale);
-  const since = stale?.at ? `This data is stale: it is from ${clock(stale.at)}.` : 'There is no data yet.';
+  const since = stale?.at ? `This data is stale. It was last updated at ${clock(stale.at)}.` : 'There is no data yet.';
   return html`
     <header>
       <h1>${parent && html`<a href=${link(parent)}>${words(parent)}</a><span class="faint">/</span>`}${within && html`${to(parent, within)}<span class="faint">/</span>`}<span>${title}</span></h1>
@@ -92,7 +92,7 @@ export function Page({ title, parent, within, sources, actions, children }) {
     ${
       stale &&
       html`<${Notice} tone="warn" title=${since}>
-        ${stale.error?.message ?? 'The node is slow to respond.'} The page keeps trying. Every node of the cluster serves this console.
+        ${stale.error?.message ?? 'The node is slow to respond.'} Retrying automatically. You can also open the console on any other node.
       <//>`
     }
     ${refused && html`<${Notice} tone="plain" title=${refused.error.message} />`}

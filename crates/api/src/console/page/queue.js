@@ -60,7 +60,7 @@ function Workers({ name }) {
   const note = silent.length ? `${silent.join(', ')} did not respond` : 'Seen in the last 15 minutes';
   return html`
     <${Card} title="Workers" aside=${html`<span class="faint">${note}</span>`}>
-      <${Table} rows=${data?.workers ?? []} empty=${error?.message ?? (data ? 'No worker has connected recently.' : 'Asking the nodes…')} columns=${[
+      <${Table} rows=${data?.workers ?? []} empty=${error?.message ?? (data ? 'No worker has connected recently.' : 'Loading…')} columns=${[
         ['Worker', it => it.name ?? text(it.address), 'name'],
         ['Client', it => [it.principal && `${it.principal} `, html`<span class="faint">${text(it.address)}</span>`], 'wide'],
         ['Received', it => number(it.received), 'n'],
@@ -102,7 +102,7 @@ const BlockedKeys = ({ queue }) => html`
   <//>`;
 
 const Tenants = ({ queue }) => html`
-  <${Card} title="Tenants with the most waiting messages" aside=${html`<span class="faint">By the header ${queue.tenant_header}</span>`}>
+  <${Card} title="Tenants with the most waiting messages" aside=${html`<span class="faint">Grouped by the header ${queue.tenant_header}</span>`}>
     <${Table} rows=${queue.tenants} columns=${[
       ['Tenant', it => it.name ?? html`<span class="faint">None or hidden</span>`, 'name'],
       ['Waiting', ({ name, waiting }) => (exact(name) ? countLink(queue.queue, waiting, { tenant: name }) : number(waiting)), 'n'],
@@ -170,14 +170,14 @@ function Actions({ queue }) {
   const path = `api/queues/${name}`;
   const retry = html`
     <${Action} key="retry" label="Retry now" question="Retry the failed messages of ${name} now?" path="${path}/retry" isHidden=${!queue.retrying}>
-      <p>This ends the backoff of ${count(queue.retrying ?? 0, 'message')}.</p>
+      <p>This skips the remaining wait for ${count(queue.retrying ?? 0, 'message')}.</p>
     <//>`;
   const whilePaused = html`
     <${Action} key="delete" danger label="Delete" question="Delete ${name}?" method="DELETE" path=${path} done=${() => void location.assign(link('queues'))}>
-      <p>Its progress and its delayed messages are lost, and its dead letters can no longer be redriven. Its topics stay.</p>
-      <p>Stop its workers first. They may create the queue again, and repeat all finished work.</p>
+      <p>The queue's progress and delayed messages will be lost, and its dead letters can no longer be redriven. Its topics are not deleted.</p>
+      <p>Stop its workers first. Otherwise they may recreate the queue and repeat all finished work.</p>
     <//>
-    <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Workers receive messages again.</p><//>`;
+    <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Workers will receive messages again.</p><//>`;
   const pause = html`
     <${Action} key="pause" label="Pause" question="Pause ${name}?" path="${path}/pause">
       <p>Messages in flight can still finish. No others are delivered until you resume the queue.</p>

@@ -46,7 +46,7 @@ function Preview({ path, report }) {
     return () => report(null);
   }, [moves]);
   if (error) return html`<p class="error" role="alert">${error.message}</p>`;
-  if (!moves) return html`<p class="faint">Asking Kafka…</p>`;
+  if (!moves) return html`<p class="faint">Loading the preview…</p>`;
   return html`
     <div class="card preview">
       <${Table} rows=${moves} columns=${[
@@ -57,7 +57,7 @@ function Preview({ path, report }) {
         ['Repeated', it => number(it.repeated || null), 'n'],
       ]} />
     </div>
-    <p><strong>${effect(moves)}.</strong> This counts from the committed offsets: uncommitted records from the new offset on also come again.</p>
+    <p><strong>${effect(moves)}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
     <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
 }
 
@@ -115,7 +115,7 @@ export function NextRecords({ name, query: { topic, partition } }) {
       <${Move} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
         label="Skip" question="Skip the record at offset ${record.offset}?">
         ${!blamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
-        <p>The group ${name} continues after it. It stays in ${topic}, for other groups.</p>
+        <p>The group ${name} will continue with the next record. This one stays in ${topic} for other groups.</p>
       <//>`;
   return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${MoveGroup} group=${name} topics=${[topic]} />`}>
     <${Alerts} source=${alerts} />

@@ -69,7 +69,7 @@ export function RunningReplay({ name }) {
     replay &&
     html`
       <${Action} danger label="Stop replay" question="Stop the replay ${replay.id}?" method="DELETE" path="api/queues/${name}/replays/${replay.id}">
-        <p>Its remaining messages are not delivered again. Those in flight can still finish.</p>
+        <p>Its remaining messages will not be replayed. Those in flight can still finish.</p>
       <//>`;
   return (
     replay &&
@@ -86,14 +86,14 @@ export function Replays({ queue }) {
   const { data, error } = useData(`api/queues/${queue.queue}/replays`);
   return html`
     <${Card}>
-      <${Table} rows=${data?.replays ?? []} rowKey=${it => it.id} empty=${error?.message ?? (data ? 'Nothing was replayed.' : 'Asking the queue…')}
+      <${Table} rows=${data?.replays ?? []} rowKey=${it => it.id} empty=${error?.message ?? (data ? 'No replays yet.' : 'Loading…')}
         columns=${[
           ['Replay', it => it.id, 'name'],
           ['State', it => badge(TONES[it.state], words(it.state))],
           ['Progress', replay => text(progress(replay)), 'n'],
           ['Missed', replay => (replay.deleted_offsets ? badge('bad', `Up to ${number(replay.deleted_offsets)}`) : '0'), 'n'],
           ['Records written', it => words(range(it)), 'wide prose'],
-          ['Only', replay => text(conditions(replay)), 'wide cut'],
+          ['Filter', replay => text(conditions(replay)), 'wide cut'],
           ['Started', it => ago(it.started_at), 'n wide'],
         ]} />
     <//>`;

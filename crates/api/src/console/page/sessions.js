@@ -76,7 +76,7 @@ export function Sessions({ query }) {
     ${
       silent.length > 0 &&
       html`<${Notice} tone="warn" title="${silent.join(', ')} did not respond in time.">
-        The state of the sessions there is not known.
+        The state of their sessions is unknown.
       <//>`
     }
     <div class="toolbar">
@@ -98,7 +98,7 @@ export function Sessions({ query }) {
       <${Table} columns=${COLUMNS} rows=${consumers} rowKey=${it => it.consumer_id} sort=${sort}
         empty=${
           isFiltered
-            ? html`No session matches. One that has ended is in the <a href=${link('events', null, { consumer_id: search })}>events</a>.`
+            ? html`No session matches. Look for ended sessions in the <a href=${link('events', null, { consumer_id: search })}>events</a>.`
             : 'There are no sessions. A client creates one with POST /api/consumers/subscribe.'
         } />
       <${Pager} total=${total} query=${query} />
@@ -113,8 +113,8 @@ function Verdict({ consumer, last }) {
       runbook="My session has vanished">Its last event was ${ago(last.at)}, on ${last.node}.<//>`;
   }
   const { live, owner } = consumer;
-  if (!live) return html`<${Notice} tone="warn" title="The session is moving, or ${owner} does not respond." runbook="sessions_without_owner" />`;
-  if (!live.diagnosis && live.partitions == null) return html`<${Notice} tone="plain" title="This session waits for its partitions." />`;
+  if (!live) return html`<${Notice} tone="warn" title="The session is moving, or ${owner} is not responding." runbook="sessions_without_owner" />`;
+  if (!live.diagnosis && live.partitions == null) return html`<${Notice} tone="plain" title="This session is waiting for its partitions." />`;
   if (!live.diagnosis) return html`<${Notice} tone="good" title="This session is healthy." />`;
   const { tone = 'warn', runbook = live.diagnosis.cause } = CAUSES[live.diagnosis.cause] ?? {};
   return html`<${Notice} tone=${tone} title=${sentence(live.diagnosis, consumer.group_id)} runbook=${runbook} />`;
@@ -127,7 +127,7 @@ function Partitions({ group, partitions }) {
     const unread = (it.end ?? it.position) - it.position;
     return html`<span class="bar wide">${part(it.lag_records - unread, 'uncommitted')}${part(unread, '')}</span>`;
   };
-  return html`<${Table} rows=${partitions} empty="It has no partitions." columns=${[
+  return html`<${Table} rows=${partitions} empty="No partitions are assigned." columns=${[
     ['Partition', it => [to('topics', it.topic), html`<span class="faint"> / </span>${it.partition}`], 'name'],
     ['Committed', it => number(it.committed), 'n'],
     ['Position', it => number(it.position), 'n'],
@@ -151,7 +151,7 @@ export function Session({ name }) {
         <p>It leaves the group ${consumer.group_id}, and other members get its partitions. Its client gets 404, and can subscribe again.</p>
       <//>`;
   const legend = html`<span class="legend wide"><i class="uncommitted" />Not committed<i />Not read</span>`;
-  const life = events && html`<${Card} title="Time line"><${Timeline} events=${events} empty="No event is known." /><//>`;
+  const life = events && html`<${Card} title="Timeline"><${Timeline} events=${events} empty="No recent events." /><//>`;
   return html`<${Page} title=${name} parent="sessions" sources=${[session]} actions=${end}>
     ${session.data && html`<${Verdict} consumer=${consumer} last=${events[0]} />`}
     ${

@@ -18,7 +18,7 @@ export function Topics({ query }) {
   return html`<${Page} title="Topics" sources=${[list]}>
     <div class="toolbar"><${Search} query=${query} label="Search topic" /></div>
     <${Card}>
-      <${Table} rows=${pageOf(topics, query)} rowKey=${it => it.topic} empty="There is no such topic that you may read or write." columns=${[
+      <${Table} rows=${pageOf(topics, query)} rowKey=${it => it.topic} empty="There are no matching topics that you have access to." columns=${[
         ['Topic', it => to('topics', it.topic), 'name'],
         ['Partitions', it => number(it.partitions), 'n'],
         ['', it => html`<a href=${link('sessions', null, { topic: it.topic })}>Sessions</a>`, 'n'],
@@ -85,7 +85,7 @@ export const Records = ({ records, note, actions, isFirstOpen, empty }) =>
 async function readStream(path, signal, take) {
   const response = await send(path, { signal, accept: 'application/x-ndjson' });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  const read = () => reader.read().catch(() => Promise.reject(new Error('The connection to the node has broken.')));
+  const read = () => reader.read().catch(() => Promise.reject(new Error('The connection to the node was lost.')));
   for (let rest = '', part = await read(); !part.done; part = await read()) {
     const lines = (rest + part.value).split('\n');
     rest = lines.pop();
@@ -228,7 +228,7 @@ export function Topic({ name, query }) {
   const page = useRecords(isBrowsing ? [{ path: pagePath, max: RECORDS_PER_PAGE }] : []);
   const source = isBrowsing ? { ...page, path: pagePath, isPaused: true } : tail;
   const held = heldBack(topic?.partitions.find(it => it.open_transaction && (!partition || partition === String(it.partition))));
-  const none = isBrowsing ? page.isDone && (held || 'There are no records from here on.') : tail.data && (held || 'No record so far. New ones appear here.');
+  const none = isBrowsing ? page.isDone && (held || 'There are no records from here on.') : tail.data && (held || 'No records yet. New ones will appear here.');
   const setTime = event => setQuery({ from: new Date(event.target.value).getTime() || null, offset: null });
   const done = ({ offsets: [{ partition, offset }] }) => `Written to partition ${partition}, at offset ${offset}.`;
   const actions = html`
@@ -251,7 +251,7 @@ export function Topic({ name, query }) {
       <${Search} query=${query} name="key_prefix" label="Key begins with" />
       <${Search} query=${query} name="header" label="Header, as name=value" />
       <${Search} query=${query} name="value" label="JSON field, as /status=paid" />
-      <select aria-label="Format of values" value=${value_format ?? ''} onChange=${event => setQuery({ value_format: event.target.value })}>
+      <select aria-label="Value format" value=${value_format ?? ''} onChange=${event => setQuery({ value_format: event.target.value })}>
         <option value="">JSON or text</option>
         ${FORMATS.map(format => html`<option value=${format}>${format}</option>`)}
       </select>

@@ -77,6 +77,12 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Keeps a slow node from losing its lease or being declared dead, for tests that a failover would spoil.
+    pub fn long_leases(self) -> Self {
+        self.env("SLUICE_CLUSTER__LEASE", "30s")
+            .env("SLUICE_CLUSTER__DEATH_AFTER", "60s")
+    }
+
     /// Sets the access file of all nodes.
     pub fn access(self, file: &AccessFile) -> Self {
         self.env("SLUICE_ACCESS__FILE", file.path().display())

@@ -66,6 +66,7 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
         .access(&access)
         .env("SLUICE_AUDIT__FILE", FILE)
         .env("SLUICE_AUDIT__INTERVAL", "1s")
+        .long_leases()
         .start()
         .await;
     let topic = topic(0).await;
@@ -151,6 +152,40 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
     for secret in secrets.chain([access.key(BILLING), access.key(SHOP)]) {
         assert!(!all.contains(secret), "{secret} is in the audit log");
     }
+}
+
+#[tokio::test]
+async fn a_node_whose_registry_lags_names_the_topics_of_a_new_session() {
+    let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap())
+        .env("SLUICE_AUDIT__FILE", FILE)
+        .env("SLUICE_AUDIT__INTERVAL", "1s")
+        .long_leases()
+        .start()
+        .await;
+    let topic = topic(0).await;
+    let leader = cluster.leader().await;
+    let lagging = (leader + 1) % 3;
+    cluster.network().drop_traffic(leader, lagging);
+    let id = subscribe(&cluster.client(leader), &topic).await;
+
+    let client = cluster.client(lagging);
+    let polling = eventually(DEADLINE, "the node has caught up", async || {
+        client.consume(&id, json!({"timeout_ms": 0})).await.status() == Some(200)
+    });
+    let healing = async {
+        // The poll is sent before this request.
+        client.call(Method::GET, "/livez", ()).await.response();
+        cluster.network().heal();
+    };
+    tokio::join!(polling, healing);
+
+    let line = eventually(DEADLINE, "the poll is written", async || {
+        let mut log = lines(cluster.node(lagging)).into_iter();
+        log.find(|line| line["action"] == "consume" && line["outcome"] == "ok")
+    })
+    .await;
+    assert_eq!(line["topics"], json!([topic]));
+    assert!(line["group"].is_string(), "{line}");
 }
 
 #[tokio::test]

@@ -70,6 +70,23 @@ pub(crate) struct KnownDetails {
     pub(crate) served_by: Option<NodeName>,
 }
 
+impl KnownDetails {
+    /// Adds the topics and the group of the session, if they are missing. This node's copy of the
+    /// registry may get a new session only during the request.
+    pub(crate) fn look_up_session(&mut self, state: &AppState) {
+        if self.group.is_some() {
+            return;
+        }
+        let session = self.session.as_ref();
+        if let Some((topics, group)) = session.and_then(|id| state.ownership.topics_of(id)) {
+            if self.topics.is_empty() {
+                self.topics = topics.iter().collect();
+            }
+            self.group = Some(group);
+        }
+    }
+}
+
 impl RequestDetails {
     /// Adds a detail of the request that has become known.
     pub(crate) fn add(&self, change: impl FnOnce(&mut KnownDetails)) {
@@ -99,14 +116,8 @@ impl RequestContext {
                 .collect();
             details.group = required.group_or_queue().cloned();
             details.target = self.path_param("name").parse().ok();
-            let known = session.as_ref().filter(|_| details.group.is_none());
-            if let Some((topics, group)) = known.and_then(|id| state.ownership.topics_of(id)) {
-                if details.topics.is_empty() {
-                    details.topics = topics.iter().collect();
-                }
-                details.group = Some(group);
-            }
             details.session = session;
+            details.look_up_session(state);
         });
     }
 
@@ -272,7 +283,8 @@ impl<'a> RequestRecord<'a> {
         }
     }
 
-    fn write_audit_log(&self, details: KnownDetails, decisions: Decisions) {
+    fn write_audit_log(&self, mut details: KnownDetails, decisions: Decisions) {
+        details.look_up_session(&self.state);
         let caller = self.caller.get();
         let response = self.response.as_ref();
         let counts = self.counts(&details);

@@ -148,7 +148,12 @@ where
     }
 
     async fn find_target(&mut self) -> Result<I::Target, ownership::Error> {
-        self.input.find_target(self.request).await
+        let found = self.input.find_target(self.request).await;
+        // At the end of the request, the session may be deleted.
+        let state = self.request.state();
+        let details = &self.request.details;
+        details.add(|details| details.look_up_session(state));
+        found
     }
 
     async fn run(&self, target: &I::Target) -> Result<Self::Output, TargetGone> {

@@ -35,8 +35,8 @@ const DRAIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time that is reserved for closing connections after the sessions have ended.
 const CONNECTION_CLOSE_TIME: Duration = Duration::from_secs(2);
 
-/// How long a node tries to record its stop. There may be no majority any more.
-const RECORD_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node tries to record its stop. It covers an election, but there may be no majority any more.
+const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Access to a running node. If it is dropped without [`shutdown`](Self::shutdown), the node
 /// continues to run.
@@ -149,7 +149,8 @@ impl RunningNode {
         let registry = state.member.registry();
         let window = state.config.admin.late_commit_window;
         let recording = registry.record_stop(agent.status().node, window);
-        let time = deadline.remaining().min(RECORD_STOP_TIMEOUT);
+        // Accepted records have yet to be flushed.
+        let time = RECORD_STOP_TIMEOUT.min(deadline.remaining() / 2);
         if timeout(time, recording).await != Ok(Ok(())) {
             tracing::debug!("the stop is not recorded in the registry");
         }

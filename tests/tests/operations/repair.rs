@@ -12,6 +12,7 @@ use sluice_tests::{
 };
 
 use super::{DEADLINE, node, topic};
+use crate::failover::wait_for_voters;
 
 /// A new group that reads one topic, as an operator sees it.
 struct Group {
@@ -188,7 +189,7 @@ async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
 #[tokio::test]
 async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
-    let cluster = TestCluster::builder(&proxy.bootstrap());
+    let cluster = TestCluster::builder(&proxy.bootstrap()).long_leases();
     let window = "SLUICE_ADMIN__LATE_COMMIT_WINDOW";
     let cluster = cluster.env(window, "2min").start().await;
     let mut group = Group::new().await;
@@ -197,6 +198,8 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     cluster.terminate(0);
     assert_eq!(cluster.wait_for_exit(0, DEADLINE).await, Some(0));
     cluster.restart(0).await;
+    // It has given up its vote, which the majority needs after the kill below.
+    wait_for_voters(&cluster, 3).await;
     group.admin = cluster.node(0).admin();
     let create = json!({"offsets": group.at(0), "create": true});
     group.seek(create).await.expect(200);

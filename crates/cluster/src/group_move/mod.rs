@@ -215,7 +215,7 @@ impl<P: Peers> GroupMover<'_, P> {
         nodes.retain(Node::may_commit);
         let peers = self.operations.peers;
         let own = || query.respond(self.admin.kafka);
-        let until = self.call.times.step_deadline(RequestStep::AskNodes);
+        let until = self.call.times.step_deadline(RequestStep::FindLateCommits);
         let all =
             ask_living_nodes(peers, self.identity, &nodes, &query, own, until.instant()).await;
         let is_complete = all.iter().all(|(_, response)| response.is_some())

@@ -34,6 +34,9 @@ pub enum RequestStep {
     AskNodes,
     /// The same for a view that is refreshed all the time, and can do without a node.
     AskNodesBriefly,
+    /// The move of a group asks the other nodes for their lost commits. Without one response, its outcome
+    /// is unknown.
+    FindLateCommits,
     /// `GET /health` asks whether Kafka responds.
     CheckKafka,
     /// `POST /consume` got no message, and asks whether Kafka still has the topic.
@@ -157,7 +160,9 @@ impl RequestTimes {
             RequestStep::AskNodesBriefly => 250,
             RequestStep::AskNodes | RequestStep::CheckKafka => 1_000,
             RequestStep::CheckTopic => 2_000,
-            RequestStep::ReadQueueDepth | RequestStep::AckBeforeReceive => 5_000,
+            RequestStep::FindLateCommits
+            | RequestStep::ReadQueueDepth
+            | RequestStep::AckBeforeReceive => 5_000,
         });
         Deadline::after(longest).min(self.work_deadline)
     }

@@ -55,7 +55,7 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
     let (topic, proxy) = topic_behind_proxy().await;
     let cluster = TestCluster::builder(&proxy.bootstrap()).nodes(2);
     let cluster = cluster.env("SLUICE_METRICS__LAG_INTERVAL", "1s");
-    let cluster = cluster.start().await;
+    let cluster = cluster.long_leases().start().await;
     let queue = TestQueue::new(&cluster.client(1), &[topic.name()]);
     queue.configure(json!({})).await.expect(200);
     let metric = async |is_stalled: bool| {
@@ -64,7 +64,8 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
             queue.name()
         );
         let admin = cluster.node(0).admin();
-        eventually(DEADLINE, &line, async || {
+        // A single timeout of Kafka raises the same alert for a minute.
+        eventually(DEADLINE + Duration::from_secs(60), &line, async || {
             let metrics = admin.call(Method::GET, "/metrics", ()).await;
             metrics.expect(200).text.contains(&line) == is_stalled
         })

@@ -19,6 +19,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, oneshot};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
@@ -184,7 +185,12 @@ impl Link {
         mut writer: impl AsyncWrite + Unpin,
     ) -> Result<Infallible, Failure> {
         loop {
-            self.wake_writer.notified().await;
+            while self.unwritten.lock().frames.is_empty() && !self.failure.initialized() {
+                self.wake_writer.notified().await;
+            }
+            // tokio runs this task before those that another thread has woken, which are the calls
+            // whose results have arrived. Each of their responses would get a write of its own.
+            yield_now().await;
             let is_last = self.failure.initialized();
             let buffer = mem::take(&mut *self.unwritten.lock());
             writer.write_all(&buffer.frames).await?;

@@ -42,6 +42,33 @@ async fn waiting_calls_and_acknowledgements_share_a_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn responses_share_a_write_if_another_thread_has_their_results() {
+    let mut pair = Pair::new();
+    let mut calls = Vec::new();
+    let mut responders = Vec::new();
+    for _ in 0..20 {
+        let (calling, responder) = pair.open_call(Lane::Clients).await;
+        calls.push(calling);
+        responders.push(responder);
+    }
+    let wire = pair.first_wire();
+    wire.packets.store(0, Ordering::Relaxed);
+
+    let runtime = Handle::current();
+    let other_thread = std::thread::spawn(move || {
+        for responder in responders {
+            runtime.spawn(responder.respond(b"done", Vec::new()));
+        }
+    });
+    other_thread.join().unwrap();
+    for calling in calls {
+        calling.await.unwrap().unwrap().read().await.unwrap();
+    }
+
+    assert_eq!(wire.packets.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_response_is_delivered_only_by_its_acknowledgement_however_late() {
     let mut pair = Pair::new();
     let (slow, of_slow) = pair.unacknowledged().await;

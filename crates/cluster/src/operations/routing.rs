@@ -31,6 +31,8 @@
 //! was not delivered, a repeated commit or seek changes nothing more, and a subscribe has its id
 //! from the first attempt on.
 
+use std::pin::pin;
+
 use sluice_types::ConsumerId;
 use tokio::time::{Instant, timeout_at};
 
@@ -164,7 +166,8 @@ pub async fn route<O: RoutedOperation>(
     // request waits for it.
     let mut last_target = None;
     loop {
-        let found = timeout_at(end, operation.find_target()).await;
+        // The steps are pinned here, because a future that is passed on by value is copied.
+        let found = timeout_at(end, pin!(operation.find_target())).await;
         let target = match found.map_err(|_| CallError::timeout(effect))? {
             Err(Error::OnOtherNode(owner)) => {
                 last_target = None;
@@ -178,7 +181,7 @@ pub async fn route<O: RoutedOperation>(
             }
             found => last_target.insert(found?),
         };
-        let served = timeout_at(end, operation.run(target)).await;
+        let served = timeout_at(end, pin!(operation.run(target))).await;
         let routed = operation.routed();
         match served.map_err(|_| CallError::timeout(effect))? {
             Ok(output) if O::may_send(&output) => {
@@ -201,12 +204,15 @@ async fn forward<O: RoutedOperation>(
     owner: Owner,
     wants_one_record: &mut bool,
 ) -> Result<Option<O::Output>, CallError> {
-    let attempt = Attempt {
-        owner: &owner,
-        wants_one_record: *wants_one_record,
-        give_up: wait_until_useless(ownership, &owner, effect),
+    let responded = {
+        let give_up = pin!(wait_until_useless(ownership, &owner, effect));
+        let attempt = Attempt {
+            owner: &owner,
+            wants_one_record: *wants_one_record,
+            give_up,
+        };
+        operation.send(attempt).await
     };
-    let responded = operation.send(attempt).await;
     let may_be_applied = match responded {
         Ok(PeerResponse::Responded(output, applied)) => {
             let is_undecided = applied.is_some_and(|it| effect.allows_another_attempt(it));

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,7 +110,7 @@ impl PeerClient {
         outgoing: OutgoingCall,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Reply>, PeerError> {
-        let sending = self.exchange(call, outgoing, attempt.owner, attempt.wants_one_record);
+        let sending = pin!(self.exchange(call, outgoing, attempt.owner, attempt.wants_one_record));
         let responded = tokio::select! {
             biased;
             responded = timeout_at(call.times.remote_deadline, sending) => {

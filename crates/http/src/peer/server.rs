@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,7 +130,9 @@ impl PeerService {
             match lane {
                 Lane::Raft => spawn_local(raft::serve(Arc::clone(&self.state), request, responder)),
                 Lane::Node | Lane::Clients => {
-                    spawn_local(Rc::clone(&self).serve_call(request, responder, usage.clone()))
+                    let serving = Rc::clone(&self).serve_call(request, responder, usage.clone());
+                    // Boxed, because tokio copies the future of a task several times.
+                    spawn_local(Box::pin(serving))
                 }
             };
         };
@@ -208,14 +211,15 @@ impl PeerService {
             None => TraceSpan::default(),
         };
         let span = labels.log_span(state, found.route.path, &trace);
-        let handling = async {
+        // Pinned here, because a future that is passed on by value is copied.
+        let handling = pin!(async {
             match self.run_handler(found, head, request, place).await {
                 Err(problem) if problem.code.applied() == Applied::NotHere => {
                     Ok(Reply::misdirected(None))
                 }
                 handled => handled.map_err(|problem| problem_reply(problem, found.dialect)),
             }
-        };
+        });
         let handled = trace.scope(catch_panic(handling, found.dialect));
         let reply = handled.instrument(span).await;
         let reply = reply.unwrap_or_else(|refused| *refused);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sluice_kafka::Record;
 use sluice_types::{QueueName, RecordHeaders, Timestamp};
 
@@ -76,7 +76,7 @@ impl Deref for Message {
 }
 
 /// The identifier of one delivery of a message. It is valid on every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Receipt {
     pub(crate) id: Id,
     pub(crate) token: Token,
@@ -92,14 +92,19 @@ impl Receipt {
         checksum.to_be_bytes()
     }
 
-    /// Returns the text that clients get. It ends with a checksum, which covers the queue's name.
-    pub fn to_text(self, queue: &QueueName) -> String {
+    fn encode_fields(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
         bytes.extend(self.token.queue.to_be_bytes());
         bytes.extend(self.token.message.to_be_bytes());
         bytes.extend(self.token.lease.to_be_bytes());
         bytes.extend(self.id.source.0.to_be_bytes());
         bytes.extend(self.id.offset.to_be_bytes());
+        bytes
+    }
+
+    /// Returns the text that clients get. It ends with a checksum, which covers the queue's name.
+    pub fn to_text(self, queue: &QueueName) -> String {
+        let mut bytes = self.encode_fields();
         bytes.extend(Self::checksum(&bytes, queue));
         let mut text = String::with_capacity(2 * Self::BYTES);
         text.push_str(Self::PREFIX);
@@ -116,6 +121,10 @@ impl Receipt {
         if length != Self::BYTES || *checksum != Self::checksum(fields, queue) {
             return None;
         }
+        Self::decode_fields(fields)
+    }
+
+    fn decode_fields(fields: &[u8]) -> Option<Self> {
         let (queue_number, rest) = fields.split_first_chunk()?;
         let (message, rest) = rest.split_first_chunk()?;
         let (lease, rest) = rest.split_first_chunk()?;
@@ -128,9 +137,26 @@ impl Receipt {
             },
             id: Id {
                 source: SourceId(u32::from_be_bytes(*source)),
-                offset: i64::from_be_bytes(*rest.first_chunk()?),
+                offset: i64::from_be_bytes(rest.try_into().ok()?),
             },
         })
+    }
+}
+
+/// Between nodes, the fields are one Base64 text. The owner of a queue reads a receipt for every
+/// message, and nested objects would take several times as long.
+impl Serialize for Receipt {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&URL_SAFE_NO_PAD.encode(self.encode_fields()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Receipt {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let fields = URL_SAFE_NO_PAD.decode(text).map_err(de::Error::custom)?;
+        Self::decode_fields(&fields)
+            .ok_or_else(|| de::Error::custom("a receipt has the wrong length"))
     }
 }
 
@@ -199,6 +225,25 @@ pub enum Cancelled {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_receipt_keeps_its_form_between_nodes() {
+        let receipt = Receipt {
+            token: Token {
+                queue: 1,
+                message: 2,
+                lease: 3,
+            },
+            id: Id {
+                source: SourceId(4),
+                offset: 5,
+            },
+        };
+        let json = r#""AAEAAAACAAMAAAAEAAAAAAAAAAU""#;
+        assert_eq!(serde_json::to_string(&receipt).unwrap(), json);
+        assert_eq!(serde_json::from_str::<Receipt>(json).unwrap(), receipt);
+        assert!(serde_json::from_str::<Receipt>(r#""AAEA""#).is_err());
+    }
 
     #[test]
     fn a_receipt_is_valid_only_unchanged_and_for_its_queue() {

@@ -92,9 +92,7 @@ fn all_errors_of_a_receive_request_are_reported_at_once() {
 }
 
 fn receipt() -> Receipt {
-    let token = json!({"queue": 1, "message": 2, "lease": 3});
-    let receipt = json!({"id": {"source": 0, "offset": 7}, "token": token});
-    serde_json::from_value(receipt).unwrap()
+    serde_json::from_value(json!("AAEAAAACAAMAAAAAAAAAAAAAAAc")).unwrap()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Defines the heads of calls and of their responses.
 //!
-//! They are JSON, like the arguments, and unknown fields are ignored. A new field must be optional,
-//! so that nodes of two releases understand each other.
+//! They are JSON, in which unknown fields are ignored. A new field must be optional, and an older
+//! node must be able to do without it. Anything else belongs in the arguments.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

@@ -9,6 +9,7 @@
 //! `raft.rs` does the same for Raft messages. `socket.rs` opens the TCP connections, and
 //! `resolver.rs` finds their IP addresses.
 
+pub(crate) mod arguments;
 mod body;
 mod client;
 pub(crate) mod heads;

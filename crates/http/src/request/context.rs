@@ -32,6 +32,7 @@ use crate::input::body::{
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, NoFields, json};
 use crate::overload::OpenRequest;
+use crate::peer::arguments;
 use crate::peer::heads::{CallHead, InputHead};
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;
@@ -432,11 +433,7 @@ impl RequestContext {
             json: body.slice(argument_bytes..),
             buffered_bytes,
         });
-        serde_json::from_slice(&body[..argument_bytes])
-            .map_err(|error| {
-let detail = format!("The node that must serve this request does not know it in this form ({error}): send it again when all nodes run the same version.");
-Problem::new(Code::RouteNotFound, detail)
-})
+        arguments::decode(&body[..argument_bytes])
     }
 
     fn reserve_for_arguments(&mut self, bytes: usize) -> Result<(), Problem> {

@@ -147,9 +147,10 @@ impl Prepared<'_> {
             let micros = costs.iter().map(|it| 1e6 * it.cpu_seconds / messages);
             format!("{:.0}", Summary::of(micros).median)
         };
+        let seconds =
+            |costs: &[Cost]| Vec::from_iter(costs.iter().map(|cost| cost.time.as_secs_f64()));
         let speedup = |costs: &[Cost], others: &[Cost]| {
-            let pairs = costs.iter().zip(others);
-            Summary::of(pairs.map(|(own, other)| other.time.div_duration_f64(own.time))).to_string()
+            Summary::of_ratios(&seconds(others), &seconds(costs)).to_string()
         };
         table.row([
             self.case.name.to_owned(),

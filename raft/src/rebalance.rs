@@ -11,7 +11,8 @@
 //! Only an owner can hand over a session without losing anything. So the leader requests the move
 //! from the owner in every heartbeat response until it is done. Nothing is requested while
 //! something is more urgent: an owner has ended, a node sends no heartbeats or drains, requests are
-//! waiting for a session, or the leader is new.
+//! waiting for a session, or the leader is new. Nor is anything requested during a burst of new
+//! sessions: nodes create them at different speeds, so the load only looks uneven.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +30,18 @@ const MAX_REQUEST_WAIT: Duration = Duration::from_secs(30);
 /// How long a session is left alone after its owner did not hand it over in time, as a multiple of
 /// [`RebalancePolicy::move_timeout`].
 const RETRY_DELAY_FACTOR: u32 = 10;
+
+/// Sessions arrive in a burst if their number grows by more than this within [`BURST_TIME`]. A burst
+/// has ended when that has not happened for as long.
+const BURST_SESSIONS: usize = 5;
+const BURST_TIME: Duration = Duration::from_secs(5);
+
+/// The number of sessions in the cluster at some time.
+#[derive(Clone, Copy, Debug)]
+struct SessionCount {
+    sessions: usize,
+    at: BootInstant,
+}
 
 /// A session that the leader requests its owner to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +64,8 @@ struct PendingMove {
 #[derive(Clone, Debug)]
 pub struct RebalancePlanner {
     policy: RebalancePolicy,
-    elected_at: BootInstant,
+    paused_until: BootInstant,
+    last_count: Option<SessionCount>,
     is_stable: bool,
     pending: BTreeMap<ConsumerId, PendingMove>,
     last_request_at: Option<BootInstant>,
@@ -67,7 +81,8 @@ impl RebalancePlanner {
     pub fn new(policy: RebalancePolicy, now: BootInstant) -> Self {
         Self {
             policy,
-            elected_at: now,
+            paused_until: now + policy.initial_delay,
+            last_count: None,
             is_stable: false,
             pending: BTreeMap::new(),
             last_request_at: None,
@@ -90,6 +105,7 @@ impl RebalancePlanner {
     ) {
         self.update_awaited(awaited_sessions, now);
         self.remove_finished(registry, liveness, now);
+        self.pause_during_burst(registry.session_count(), now);
         self.sources.clear();
         self.is_stable = self.is_cluster_stable(registry, liveness, now);
         if !self.is_stable {
@@ -162,6 +178,18 @@ impl RebalancePlanner {
         self.sources.contains(node)
     }
 
+    fn pause_during_burst(&mut self, sessions: usize, now: BootInstant) {
+        let count = SessionCount { sessions, at: now };
+        let last = self.last_count.get_or_insert(count);
+        let is_burst = sessions > last.sessions + BURST_SESSIONS;
+        if is_burst {
+            self.paused_until = self.paused_until.max(now + BURST_TIME);
+        }
+        if is_burst || now >= last.at + BURST_TIME {
+            *last = count;
+        }
+    }
+
     fn update_awaited(&mut self, awaited_sessions: &BTreeSet<ConsumerId>, now: BootInstant) {
         self.awaited_since
             .retain(|id, _| awaited_sessions.contains(id));
@@ -207,7 +235,7 @@ impl RebalancePlanner {
         };
         let is_recent = |since: &BootInstant| now.since(*since) < MAX_REQUEST_WAIT;
         liveness.has_quorum(now)
-            && now >= self.elected_at + self.policy.initial_delay
+            && now >= self.paused_until
             && registry.dead_owners().next().is_none()
             && registry.nodes().all(is_settled)
             && !self.awaited_since.values().any(is_recent)

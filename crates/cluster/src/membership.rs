@@ -48,7 +48,7 @@ pub struct NodeInfo {
 
 impl NodeInfo {
     /// Returns the entry of this node in a registry that only this process uses.
-    fn registration(&self, id: NodeId, clock: &dyn Clock) -> NodeRegistration {
+    pub(crate) fn registration(&self, id: NodeId, clock: &dyn Clock) -> NodeRegistration {
         NodeRegistration {
             id,
             replaces: None,

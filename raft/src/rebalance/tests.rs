@@ -182,6 +182,29 @@ fn a_request_that_waits_forever_does_not_stop_rebalancing() {
 }
 
 #[test]
+fn a_burst_of_new_sessions_pauses_rebalancing_but_slow_growth_does_not() {
+    let mut cluster = RebalanceCluster::of(&[(0, 1_000), (0, 1_000)]);
+    let mut stamps = 1..;
+    let mut create = |cluster: &mut RebalanceCluster, count| {
+        for stamp in stamps.by_ref().take(count) {
+            let command = create_on(node("a"), &format!("a{stamp}"), stamp);
+            cluster.registry.apply(command);
+        }
+    };
+    cluster.step();
+    for _ in 0..20 {
+        create(&mut cluster, 10);
+        cluster.steps(4 * 3);
+        assert_eq!(cluster.requested_moves(), []);
+    }
+    for _ in 0..20 {
+        create(&mut cluster, 1);
+        cluster.steps(4 * 3);
+        assert_eq!(cluster.requested_moves().len(), 5);
+    }
+}
+
+#[test]
 fn after_a_timeout_other_sessions_are_requested() {
     let mut cluster = RebalanceCluster::of(&[(12, 100), (0, 100)]);
     cluster.step();

@@ -19,7 +19,7 @@ use tracing::{Instrument, Span};
 use super::host::{RunningSession, SessionHost};
 use super::locate::WaitingRequests;
 use super::observer::{SessionChange, SessionObserver};
-use super::placement::RecentPlacements;
+use super::placement::PendingPlacements;
 use super::session_registry::session_metadata;
 use super::session_rights;
 use super::session_tracker::SessionTracker;
@@ -39,7 +39,7 @@ pub(super) struct Core<H> {
     tracker: Mutex<SessionTracker>,
     pending_subscribes: PendingSubscribes,
     pub(super) waiting_requests: WaitingRequests,
-    pub(super) recent_placements: RecentPlacements,
+    pub(super) pending_placements: PendingPlacements,
     /// The duration of handovers. Set when the metric is registered.
     pub(super) handover_seconds: OnceLock<Histogram>,
     /// The callback for each session that ends because its principal has lost these rights.
@@ -71,7 +71,7 @@ impl<H: SessionHost> Core<H> {
             tracker: Mutex::default(),
             pending_subscribes: PendingSubscribes::default(),
             waiting_requests: WaitingRequests::default(),
-            recent_placements: RecentPlacements::default(),
+            pending_placements: PendingPlacements::default(),
             handover_seconds: OnceLock::new(),
             audit: OnceLock::new(),
             observer: OnceLock::new(),

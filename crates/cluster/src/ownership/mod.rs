@@ -193,7 +193,7 @@ impl<H: SessionHost> Ownership<H> {
                 "use an assignment_strategy other than cooperative-sticky",
             )));
         }
-        subscribe::subscribe(&self.core, id, spec, from, deadlines, request.clone()).await
+        subscribe::subscribe(&self.core, id, spec, from, deadlines, request).await
     }
 
     /// Finds the running session for a request. While the session is restarted, this waits.

@@ -1,18 +1,18 @@
 //! Chooses the node for a new session: the one that received the subscribe, unless another is much
 //! better.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_actors::SessionError;
 use sluice_raft::placement::PlacementError;
 use sluice_runtime::{Admission, Capacity, Deadline, Headroom};
-use sluice_types::NodeId;
-use tokio::time::Instant;
+use sluice_types::{ConsumerId, NodeId};
 
 use super::handover::is_node_draining;
 use super::host::SessionHost;
+use super::routed_request::RequestWatch;
 use super::subscribe::SubscribeCall;
 use super::{Error, Owner};
 
@@ -29,17 +29,7 @@ impl<H: SessionHost> SubscribeCall<H> {
         if self.request.is_forwarded() {
             return Ok(());
         }
-        let chosen = self
-            .core
-            .recent_placements
-            .choose(Instant::now(), |recent| {
-                let is_usable = |node: &NodeId| !self.request.was_avoided(node);
-                let preferred = self.core.identity.name();
-                self.core
-                    .registry
-                    .choose_node(&preferred, is_usable, recent)
-            });
-        let node = match chosen {
+        let node = match self.place(|node| !self.request.was_avoided(node)) {
             Ok(node) if !self.core.identity.is(&node) => node,
             // If no other node is known, this node handles the subscribe and reports errors.
             Ok(_) | Err(PlacementError::NoNode) => return Ok(()),
@@ -53,6 +43,24 @@ impl<H: SessionHost> SubscribeCall<H> {
             })),
             None => Ok(()),
         }
+    }
+
+    /// Chooses a node for the session, and counts the session there from now on.
+    fn place(&self, is_usable: impl Fn(&NodeId) -> bool) -> Result<NodeId, PlacementError> {
+        let registry = &self.core.registry;
+        let mut pending = self.core.pending_placements.0.lock();
+        pending.remove(&self.id);
+        pending.retain(|id, placement| {
+            !placement.request.has_ended() && registry.lookup(id).is_none()
+        });
+        let owners = pending.values().map(|placement| &placement.node);
+        let node = registry.choose_node(&self.core.identity.name(), is_usable, owners)?;
+        let placement = Placement {
+            node: node.clone(),
+            request: self.original_request.clone(),
+        };
+        pending.insert(self.id.clone(), placement);
+        Ok(node)
     }
 
     /// Gets the open files and threads for the session on this node. If there are none, refuses the
@@ -74,9 +82,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             Err(limit) => limit,
         };
         let is_usable = |node: &NodeId| !core.identity.is(node) && !request.was_avoided(node);
-        let node = core
-            .registry
-            .choose_node(&core.identity.name(), is_usable, []);
+        let node = self.place(is_usable);
         let other = node.ok().filter(is_usable).and_then(|node| {
             let address = request.reachable_address(&node, &core.registry)?;
             let epoch = None;
@@ -135,60 +141,13 @@ impl<H: SessionHost> SubscribeCall<H> {
     }
 }
 
-/// How long a placement is counted. After this time, the session is in the local copy of the
-/// registry. Counting a session twice for a short time does no harm, because it affects all nodes
-/// equally.
-const PLACEMENT_TTL: Duration = Duration::from_millis(500);
-
-/// The nodes on which sessions were placed recently. Without these placements, subscribes that
-/// arrive together would all go to the node that has the lowest load now.
+/// The sessions that this node has placed, and that its copy of the registry does not have yet. On a
+/// busy cluster that takes seconds, in which all others would go to the same node.
 #[derive(Debug, Default)]
-pub(super) struct RecentPlacements(Mutex<VecDeque<(Instant, NodeId)>>);
+pub(super) struct PendingPlacements(Mutex<HashMap<ConsumerId, Placement>>);
 
-impl RecentPlacements {
-    /// Chooses a node for a new session, and remembers the choice. `choose` gets the nodes of the
-    /// recent placements.
-    fn choose<E>(
-        &self,
-        now: Instant,
-        choose: impl FnOnce(&mut dyn Iterator<Item = &NodeId>) -> Result<NodeId, E>,
-    ) -> Result<NodeId, E> {
-        let mut placements = self.0.lock();
-        while placements
-            .pop_front_if(|(at, _)| *at + PLACEMENT_TTL <= now)
-            .is_some()
-        {}
-        let node = choose(&mut placements.iter().map(|(_, node)| node))?;
-        placements.push_back((now, node.clone()));
-        Ok(node)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use sluice_types::Incarnation;
-
-    use super::*;
-
-    #[test]
-    fn recent_placements_are_counted_for_half_a_second() {
-        let node = NodeId {
-            name: "n".parse().unwrap(),
-            incarnation: Incarnation::random(),
-        };
-        let placements = RecentPlacements::default();
-        let now = Instant::now();
-        let recent_count = |at: Duration| {
-            let mut count = 0;
-            let chosen = placements.choose(now + at, |recent| {
-                count = recent.count();
-                Ok::<_, ()>(node.clone())
-            });
-            assert_eq!(chosen, Ok(node.clone()));
-            count
-        };
-        assert_eq!(recent_count(Duration::ZERO), 0);
-        assert_eq!(recent_count(Duration::from_millis(100)), 1);
-        assert_eq!(recent_count(PLACEMENT_TTL), 1);
-    }
+#[derive(Debug)]
+struct Placement {
+    node: NodeId,
+    request: RequestWatch,
 }

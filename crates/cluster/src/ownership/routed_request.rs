@@ -1,6 +1,7 @@
 //! Records what is known of a request while it is routed: who sent it, the nodes to which it was
 //! sent, and the session on this node.
 
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use sluice_access_rules::Caller;
@@ -52,6 +53,16 @@ pub enum ServedBy {
     OtherNode(NodeName),
 }
 
+/// A handle that tells whether a request has ended.
+#[derive(Clone, Debug)]
+pub(super) struct RequestWatch(Weak<()>);
+
+impl RequestWatch {
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
 /// The state of a request while it is routed to the owner of its session.
 #[derive(Clone, Debug)]
 pub struct RoutedRequest {
@@ -62,6 +73,8 @@ pub struct RoutedRequest {
     found: Option<SessionView>,
     /// Why that session did not serve the request.
     left: Option<SessionLeft>,
+    /// Allocated on demand, because only subscribes are watched.
+    watched: OnceLock<Arc<()>>,
     /// `None` as long as no node has served the request.
     pub served_by: Option<ServedBy>,
     /// Whether an attempt that was followed by another one may have applied the request.
@@ -80,6 +93,7 @@ impl RoutedRequest {
             avoided: Vec::new(),
             found: None,
             left: None,
+            watched: OnceLock::new(),
             served_by: None,
             may_be_applied: false,
             refusal: None,
@@ -113,6 +127,11 @@ impl RoutedRequest {
     /// Returns whether another node forwarded the request.
     pub fn is_forwarded(&self) -> bool {
         self.is_forwarded
+    }
+
+    /// Watches this request. It ends when it and the clones that are made from now on are dropped.
+    pub(super) fn watch(&self) -> RequestWatch {
+        RequestWatch(Arc::downgrade(self.watched.get_or_init(Arc::default)))
     }
 
     /// Records that a node could not be reached.

@@ -18,6 +18,7 @@ use super::core::{Core, PendingSubscribe, ReconcilePause};
 use super::deletion::RejoinToLeave;
 use super::host::{RunningSession, SessionHost};
 use super::locate::{LocalSession, locate, wait_for_move};
+use super::routed_request::RequestWatch;
 use super::session_tracker::BACKOFF;
 use super::{Error, RoutedRequest, SubscribeResult, deletion};
 
@@ -43,7 +44,7 @@ pub(super) async fn subscribe<H: SessionHost>(
     spec: SessionSpec,
     from: ResumeFrom,
     deadlines: SubscribeDeadlines,
-    request: RoutedRequest,
+    request: &RoutedRequest,
 ) -> Result<SubscribeResult, Error> {
     if core.is_stopping() {
         return Err(Error::ShuttingDown);
@@ -57,7 +58,8 @@ pub(super) async fn subscribe<H: SessionHost>(
         spec,
         from,
         client,
-        request,
+        original_request: request.watch(),
+        request: request.clone(),
         deadline: deadlines.steps,
         assignment_timeout: deadlines.assignment,
     };
@@ -92,6 +94,8 @@ pub(super) struct SubscribeCall<H: SessionHost> {
     pub(super) deadline: Deadline,
     assignment_timeout: Duration,
     pub(super) request: RoutedRequest,
+    /// It outlasts this call if it is forwarded.
+    pub(super) original_request: RequestWatch,
 }
 
 fn subscribe_result(session: &SessionView, joined: ReadySession) -> SubscribeResult {

@@ -285,9 +285,11 @@ async fn a_thousand_consumers_can_subscribe_at_once() {
     kafka.fill(&topic, 1, 0).await.unwrap();
     let before = changes(&cluster).await;
 
+    // Creating a client takes so long that one for each consumer would spread the burst.
+    let clients = [0, 1, 2].map(|number| cluster.client(number));
     let errors = Mutex::new(BTreeSet::new());
     let consume = async |number: usize| {
-        let client = cluster.client(number % 3);
+        let client = &clients[number % 3];
         let id = unique("session");
         let body = json!({"consumer_id": id, "group_id": unique("group"), "topics": [topic],
                           "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
@@ -315,4 +317,9 @@ async fn a_thousand_consumers_can_subscribe_at_once() {
         started_at.elapsed()
     );
     assert_eq!(changes(&cluster).await, before);
+    for node in cluster.nodes() {
+        let sessions = metric_sum(node, "sluice_sessions ").await;
+        // Within a tenth of the even share, nothing moves later either.
+        assert!((300..=366).contains(&sessions), "{sessions} sessions");
+    }
 }

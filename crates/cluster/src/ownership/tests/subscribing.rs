@@ -227,3 +227,36 @@ async fn a_subscribe_waits_until_the_previous_session_is_removed() {
     assert_eq!(late.unwrap().spec, spec(&["events"]));
     assert_eq!(node.host.epochs(&id(), FakeAction::Opened), [1, 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_session_counts_on_a_slow_node_for_as_long_as_its_subscribe_waits() {
+    let id = node().id;
+    let info = NodeInfo {
+        name: id.name.clone(),
+        address: "n:7000".parse().unwrap(),
+        capacity: 10,
+    };
+    let registration = info.registration(id.clone(), &FixedClock);
+    let node = node_of(RegistryHandle::in_memory_with(registration), id);
+    node.register_other_node().await;
+    let mut waiting = Vec::new();
+    for number in 0..12 {
+        if number == 8 {
+            assert_eq!(node.registry.owned_count(&node.id), 4);
+            waiting.clear();
+        }
+        let request = RoutedRequest::from_client(Caller::UNRESTRICTED);
+        let subscribing = node.ownership.subscribe(
+            format!("c{number}").parse().unwrap(),
+            spec(&["orders"]),
+            ResumeFrom::Committed,
+            subscribe_until(default_deadline()),
+            &request,
+        );
+        let result = subscribing.await;
+        assert!(matches!(result, Ok(_) | Err(Error::OnOtherNode(_))));
+        waiting.push(request);
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    assert_eq!(node.registry.owned_count(&node.id), 4);
+}

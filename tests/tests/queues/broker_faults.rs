@@ -7,7 +7,7 @@ use kacrab_protocol::generated::{
 };
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::kafka::{RewritingProxy, TestRecord};
+use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
 use sluice_tests::{TestCluster, TestKafka, TestNode, TestQueue, TestTopic, eventually};
 
 use super::{DEADLINE, offsets, wait_for_description};
@@ -48,6 +48,26 @@ async fn requests_wait_for_the_coordinator_until_their_deadline() {
     let request = request.json(&json!({"topics": [topic.name()]}));
     let refused = client.send(request).await;
     refused.expect_problem(504, "kafka_timeout");
+}
+
+#[tokio::test]
+async fn the_creation_of_a_queue_continues_after_its_client_has_left() {
+    let (topic, proxy) = topic_behind_proxy().await;
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.start().await;
+    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    let held = proxy.hold_request(ApiKey::CreateTopics, queue.name());
+
+    tokio::select! {
+        response = queue.configure(json!({})) => panic!("{response:?}"),
+        () = held.wait_until_held() => {}
+    }
+    held.deliver().await;
+
+    eventually(DEADLINE, "the queue exists", async || {
+        queue.describe().await.status() == Some(200)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -15,10 +15,11 @@ use sluice_queues::{
 use sluice_raft::{Node, QueueRevision, RegistryHandle};
 use sluice_runtime::{Budget, Count, Deadline, HeldBytes, ResponseBudget, register_scraped};
 use sluice_types::{Epoch, GroupId, KafkaUserName, Limit, NodeName, QueueName, QueueSpec};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::definition::RunningDeletions;
+use super::definition::{CreationPermits, RunningDeletions};
 use super::owning::{Owned, QueueGauges};
 use super::{Error, LocateError, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
@@ -49,6 +50,9 @@ pub(super) struct Inner {
     /// The budget for all responses of the node, and a quarter of it for those of queues. So workers
     /// that receive large responses slowly cannot use the memory that sessions need.
     response_budgets: [ResponseBudget; 2],
+    /// The runtime on which the queues run.
+    pub runtime: Handle,
+    pub creations: CreationPermits,
     pub deletions: Mutex<RunningDeletions>,
     /// When Kafka has last confirmed that a user may work on a queue with this revision.
     pub authorized: Mutex<HashMap<(KafkaUserName, QueueName, QueueRevision), Instant>>,
@@ -81,7 +85,7 @@ pub struct Receive {
 }
 
 impl ClusterQueues {
-    /// Prepares the queues of a node. They need [`run`](Self::run).
+    /// Prepares the queues of a node. They need [`run`](Self::run), on the same tokio runtime.
     ///
     /// # Errors
     /// If the name of a metric is already registered.
@@ -108,6 +112,8 @@ impl ClusterQueues {
             rules,
             waiting: Budget::count(config.limits.queue_receives as u64),
             response_budgets: [response_budget.clone(), response_budget.half().half()],
+            runtime: Handle::current(),
+            creations: CreationPermits::default(),
             deletions: Mutex::default(),
             authorized: Mutex::default(),
         })))

@@ -8,8 +8,8 @@ use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
 use sluice_queues::QueueChange;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
-use sluice_runtime::Deadline;
-use sluice_types::{QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
+use sluice_runtime::{Deadline, Permits};
+use sluice_types::{PrincipalName, QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 use tracing::Instrument;
@@ -42,7 +42,7 @@ impl QueueTemplate {
     }
 }
 
-/// How long this node tries to delete a delivery log.
+/// How long this node tries to create a queue or to delete a delivery log.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time between two attempts while Kafka is unavailable.
@@ -51,13 +51,58 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The deletions that this node completes in the background: one task for each deleted queue.
 pub(super) type RunningDeletions = HashMap<(QueueName, QueueRevision), JoinHandle<()>>;
 
+/// How many queues a node creates at a time, in all and for one principal.
+const MAX_CREATIONS: usize = 64;
+const MAX_CREATIONS_OF_PRINCIPAL: usize = MAX_CREATIONS / 4;
+
+/// The limits on the tasks that create queues, which can outlast their requests.
+pub(super) struct CreationPermits {
+    by_name: Permits<QueueName>,
+    by_principal: Permits,
+}
+
+impl Default for CreationPermits {
+    fn default() -> Self {
+        Self {
+            by_name: Permits::per_key(1),
+            by_principal: Permits::new(MAX_CREATIONS, MAX_CREATIONS_OF_PRINCIPAL),
+        }
+    }
+}
+
+/// One attempt to create or change a queue, whose rights have been checked.
+struct PutAttempt {
+    name: QueueName,
+    /// The attempt has no effect on the registry if this has changed.
+    entry: QueueEntry,
+    spec: Arc<QueueSpec>,
+    mode: PutMode,
+    principal: Option<PrincipalName>,
+}
+
+/// The time limits of a step in Kafka.
+#[derive(Clone, Copy)]
+struct StepDeadlines {
+    /// Until when it is repeated after a failure.
+    retries: Deadline,
+    /// When it is cancelled.
+    end: Deadline,
+}
+
+impl From<Deadline> for StepDeadlines {
+    fn from(end: Deadline) -> Self {
+        Self { retries: end, end }
+    }
+}
+
 impl ClusterQueues {
     /// Checks that a queue fits the template, and that the caller may work on it. If it does not
     /// exist, creates it with the configuration in its delivery log, or else with the defaults.
     ///
     /// # Errors
     /// [`Error::NotFound`] only if there are no `topics`. [`Error::Differs`]. Both only after a
-    /// linearizable read. [`Error::AccessDenied`], [`Error::NoQuorum`], and the errors of Kafka.
+    /// linearizable read. [`Error::AccessDenied`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`], and
+    /// the errors of Kafka.
     pub async fn find_or_create(
         &self,
         name: &QueueName,
@@ -109,7 +154,7 @@ impl ClusterQueues {
         let storage = self.storage(name);
         let cluster = self.cluster();
         let stored = self
-            .with_retries(deadline, || storage.stored_spec(&cluster))
+            .with_retries(deadline.into(), || storage.stored_spec(&cluster))
             .await?;
         if let Some(spec) = &stored {
             self.authorize_configuration(name, spec, caller, deadline)
@@ -177,39 +222,95 @@ impl ClusterQueues {
     ) -> Result<Option<QueueRevision>, Error> {
         let registry = &self.0.registry;
         let principal = caller.sharing_principal();
-        match &entry.status {
+        let attempt = PutAttempt {
+            name: name.clone(),
+            entry: entry.clone(),
+            spec: Arc::clone(spec),
+            mode,
+            principal: principal.cloned(),
+        };
+        match entry.status {
             // The registry decides, but only after the topics of the queue are created.
             QueueStatus::Missing if !registry.has_capacity_for_queue(principal) => {
-                return Err(Error::TooManyQueues);
+                Err(Error::TooManyQueues)
             }
+            QueueStatus::Missing => self.create(attempt, deadline).await,
+            QueueStatus::Active(_) => self.apply(&attempt, deadline.into()).await,
             QueueStatus::Deleting(_) => {
-                return self
-                    .complete_deletion(name, entry.revision, deadline)
-                    .await
-                    .map(|()| None);
+                self.complete_deletion(name, entry.revision, deadline)
+                    .await?;
+                Ok(None)
             }
-            QueueStatus::Missing | QueueStatus::Active(_) => {}
         }
+    }
+
+    /// Creates a queue in a task that continues after the deadline. That takes more than ten requests
+    /// to Kafka, so while Kafka is slow, clients that each started again would never finish.
+    async fn create(
+        &self,
+        attempt: PutAttempt,
+        deadline: Deadline,
+    ) -> Result<Option<QueueRevision>, Error> {
+        let creations = &self.0.creations;
+        let acquiring = async {
+            let of_name = creations.by_name.acquire(Some(&attempt.name)).await;
+            let principal = attempt.principal.as_ref();
+            let of_principal = creations.by_principal.acquire(principal).await;
+            [of_name, of_principal]
+        };
+        let acquired = timeout_at(deadline.instant(), acquiring).await;
+        let permits = acquired.map_err(|_| KafkaError::KafkaTimeout)?;
+        if self.0.registry.queue(&attempt.name).revision != attempt.entry.revision {
+            return Ok(None);
+        }
+        let this = self.clone();
+        let deadlines = StepDeadlines {
+            retries: deadline,
+            end: Deadline::after(COMPLETION_TIMEOUT),
+        };
+        let creating = async move {
+            let _permits = permits;
+            this.apply(&attempt, deadlines).await
+        };
+        let task = self.0.runtime.spawn(creating.in_current_span());
+        let joined = timeout_at(deadline.instant(), task).await;
+        joined.map_err(|_| Error::OutcomeUnknown)??
+    }
+
+    /// Prepares Kafka for a new or changed queue, and stores it in the registry.
+    async fn apply(
+        &self,
+        attempt: &PutAttempt,
+        deadlines: StepDeadlines,
+    ) -> Result<Option<QueueRevision>, Error> {
+        let PutAttempt {
+            name,
+            entry,
+            spec,
+            mode,
+            principal,
+        } = attempt;
+        let registry = &self.0.registry;
         let storage = self.storage(name);
         let cluster = self.cluster();
         let change = QueueChange {
             spec,
             cluster: &cluster,
             is_new: entry.status == QueueStatus::Missing,
-            is_recovery: mode == PutMode::Recover,
+            is_recovery: *mode == PutMode::Recover,
         };
-        self.with_retries(deadline, || storage.prepare(&change))
+        self.with_retries(deadlines, || storage.prepare(&change))
             .await?;
         let set_up_log = || storage.set_up_log(spec, &cluster);
         // So a queue in the registry that has no log must have lost it.
         if change.is_new {
-            self.with_retries(deadline, set_up_log).await?;
+            self.with_retries(deadlines, set_up_log).await?;
         }
         let command = Command::PutQueue {
             name: name.clone(),
             revision: entry.revision,
             spec: Arc::clone(spec),
-            principal: principal.cloned(),
+            principal: principal.clone(),
         };
         let revision = match registry.propose(command).await? {
             CommandOutcome::QueueChanged(entry) => entry.revision,
@@ -223,7 +324,7 @@ impl ClusterQueues {
         // Only now, or the owner could fill an empty log from the previous start.
         if change.is_recovery
             && !change.is_new
-            && let Err(error) = self.with_retries(deadline, set_up_log).await
+            && let Err(error) = self.with_retries(deadlines, set_up_log).await
         {
             tracing::warn!(%error, queue = %name, "a queue is changed, but not recovered");
             return Err(Error::OutcomeUnknown);
@@ -234,7 +335,7 @@ impl ClusterQueues {
     /// Repeats an idempotent operation while Kafka is slow, for example because a coordinator loads.
     async fn with_retries<T, F>(
         &self,
-        deadline: Deadline,
+        deadlines: StepDeadlines,
         operation: impl Fn() -> F,
     ) -> Result<T, Error>
     where
@@ -243,10 +344,10 @@ impl ClusterQueues {
         use KafkaError::{KafkaTimeout, KafkaUnavailable, OutcomeUnknown};
         loop {
             self.0.kafka.check_circuit_breaker()?;
-            match timeout_at(deadline.instant(), operation()).await {
+            match timeout_at(deadlines.end.instant(), operation()).await {
                 Ok(Err(sluice_queues::Error::Kafka(
                     KafkaUnavailable(_) | KafkaTimeout | OutcomeUnknown(_),
-                ))) if deadline.remaining() > 5 * RETRY_DELAY => {
+                ))) if deadlines.retries.remaining() > 5 * RETRY_DELAY => {
                     sleep(RETRY_DELAY).await;
                 }
                 result => return Ok(result.map_err(|_| KafkaTimeout)??),
@@ -400,7 +501,7 @@ impl ClusterQueues {
             let entry = entry.map_err(|error| KafkaError::KafkaUnavailable(error.to_string()))?;
             Ok(entry.revision == revision && matches!(entry.status, QueueStatus::Deleting(_)))
         };
-        self.with_retries(deadline, || async {
+        self.with_retries(deadline.into(), || async {
             Ok(storage.delete(&spec, &self.cluster(), is_deleted()).await?)
         })
         .await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sluice_access_rules::AccessDenied;
 use sluice_queues::RecoveryCause;
 use sluice_types::{QueueOrder, QueueSpec};
+use tokio::task::JoinError;
 
 /// The reason why a queue could not be used, changed or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +58,12 @@ pub enum LocateError {
 impl From<sluice_kafka::Error> for Error {
     fn from(error: sluice_kafka::Error) -> Self {
         Self::Queue(error.into())
+    }
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Self {
+        sluice_kafka::Error::Internal(error.to_string()).into()
     }
 }
 

@@ -100,6 +100,10 @@ static PEER_APIS: &[&ApiDefinition] = &[
 
 /// Returns the handler of a port for clients or operators.
 pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
+    if port == PortKind::Admin {
+        // Its only thread also serves the probes.
+        sluice_queues::forbid_locks_on_this_thread();
+    }
     let apis = APIS.iter().copied().filter(|api| api.is_on_port(port));
     let service = PortService::new(state, apis, port);
     Rc::new(move |http| Box::pin(Rc::clone(&service).serve(http)))

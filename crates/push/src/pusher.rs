@@ -119,7 +119,7 @@ pub(crate) struct Pusher<P> {
 
 impl<P> Pusher<P> {
     fn set_backpressure(&self, backpressure: Backpressure) {
-        if let Some(Ok(queue)) = self.shared.parts.queues.local(&self.queue) {
+        if let Some(queue) = self.shared.parts.queues.opened(&self.queue) {
             queue.set_backpressure(backpressure);
         }
     }
@@ -558,7 +558,7 @@ impl<P: Peers + Clone> Pusher<P> {
             PushState::Starting
         } else if self.blocking_error(now).is_some() {
             PushState::Blocked
-        } else if !matches!(self.shared.parts.queues.local(&self.queue), Some(Ok(_))) {
+        } else if self.shared.parts.queues.opened(&self.queue).is_none() {
             PushState::Starting
         } else if self.flow.is_down() {
             PushState::Down

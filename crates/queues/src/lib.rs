@@ -80,6 +80,7 @@ pub use replay::{
 };
 pub use search::SearchCursor;
 pub use selector::{JobPosition, OffsetRange, SelectedKey, Selector};
+pub use shared::forbid_locks_on_this_thread;
 pub use state::TenantId;
 pub use status::{
     BlockedKey, InFlightMessage, LimitKind, QueueStatus, StuckMessage, TenantBacklog,

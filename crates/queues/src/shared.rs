@@ -1,5 +1,6 @@
 //! Holds what the requests and the tasks of a queue share, behind one lock that nobody holds while waiting.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +26,15 @@ use crate::{Error, Message, QueueParts, Receipt, Receive, Received, WorkerRights
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
 /// A write to the log that takes longer is reported as an error.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
+
+thread_local! {
+    static MAY_LOCK: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Declares that the current thread must never wait for a queue. Debug builds panic if it locks one.
+pub fn forbid_locks_on_this_thread() {
+    MAY_LOCK.set(false);
+}
 
 pub(crate) struct Inner {
     pub parts: QueueParts,
@@ -302,6 +312,7 @@ impl Inner {
 
     /// Locks the shared state, and sets the engine's time.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
+        debug_assert!(MAY_LOCK.get(), "this thread must not wait for a queue");
         let mut shared = self.shared.lock();
         let now = self.opened_at_queue_time + self.opened_at.elapsed();
         shared.engine.set_now(now);

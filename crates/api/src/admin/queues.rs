@@ -1,6 +1,6 @@
 //! Lists the queues of the cluster with their statistics.
 
-use sluice_cluster::queues::StatusQuery;
+use sluice_cluster::queues::{QueueStatuses, StatusQuery};
 use sluice_monitor::QueueRatesQuery;
 
 use super::ask_all;
@@ -55,15 +55,20 @@ fn example() -> Value {
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
-    let (pushers, (mut responses, silent_nodes), (rates, _)) = futures::join!(
+    let deadline = request.times().work_deadline.instant();
+    let (pushers, own, (mut responses, mut silent_nodes), (rates, _)) = futures::join!(
         ask_pushers(request, None, RequestStep::AskNodesBriefly),
-        ask_all(request, &StatusQuery(None), |state, query| state
-            .queues
-            .statuses(query)),
+        state.queues.ask_this_node(StatusQuery(None), deadline),
+        ask_all(request, &StatusQuery(None), |_, _| QueueStatuses::new()),
         ask_all(request, &QueueRatesQuery, |state, _| state
             .monitor
             .queue_rates())
     );
+    let this_node = state.identity.name();
+    match own {
+        Some(statuses) => responses.push((this_node, statuses)),
+        None => silent_nodes.push(this_node),
+    }
     let mut queues = Vec::new();
     for (name, spec) in state.monitor.registry().queues() {
         let status = responses

@@ -2,6 +2,7 @@
 //! and the owner checks that it has gained none since.
 
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -27,11 +28,14 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Something that only the owner of a queue can do.
-pub trait QueueCommand: Serialize + DeserializeOwned + Sync {
+pub trait QueueCommand: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Its path on the internal port.
     const PATH: &'static str;
     /// Whether the caller must have the rights for all topics that the queue has while it runs.
     const NEEDS_ALL_TOPICS: bool = true;
+    /// Whether it locks the queue on the thread of its request, which saves two changes of thread. No
+    /// command of the admin port may, because the probes share that thread.
+    const RUNS_INLINE: bool = false;
 
     type Output: Serialize + DeserializeOwned + Send;
 
@@ -39,7 +43,11 @@ pub trait QueueCommand: Serialize + DeserializeOwned + Sync {
         Effect::WriteOnce
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<Self::Output, QueueError>;
+    fn run(
+        &self,
+        queue: &Queue,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Self::Output, QueueError>> + Send;
 }
 
 /// A command with its queue.
@@ -110,6 +118,7 @@ impl Actions {
 
 impl QueueCommand for Finish {
     const PATH: &'static str = "/calls/queue/finish";
+    const RUNS_INLINE: bool = true;
     const NEEDS_ALL_TOPICS: bool = false;
 
     type Output = Vec<Outcome>;
@@ -225,7 +234,7 @@ impl<P: Peers> Operations<'_, P> {
         let revision = known.revision;
         self.serve_command(
             call,
-            &AtOwner {
+            AtOwner {
                 queue,
                 revision,
                 command,
@@ -241,7 +250,7 @@ impl<P: Peers> Operations<'_, P> {
     pub async fn serve_command<C: QueueCommand>(
         &self,
         call: Call<'_>,
-        at: &AtOwner<C>,
+        at: AtOwner<C>,
     ) -> Result<C::Output, CallError> {
         self.queues.lookup_from(&at.queue, at.revision).await?;
         let effect = at.command.effect();
@@ -253,7 +262,7 @@ impl<P: Peers> Operations<'_, P> {
             Commanding {
                 operations: self,
                 call,
-                at,
+                at: Arc::new(at),
             },
         )
         .await?
@@ -268,7 +277,7 @@ impl<P: Peers> Operations<'_, P> {
         let outcomes = match self
             .serve_command(
                 call,
-                &AtOwner {
+                AtOwner {
                     queue,
                     revision,
                     command: finish,
@@ -300,10 +309,10 @@ impl<P: Peers> Operations<'_, P> {
     async fn status_with_error(&self, name: &QueueName) -> Option<QueueStatus> {
         let query = StatusQuery(Some(name.clone()));
         let owner = self.queues.owner(name)?;
+        let deadline = Deadline::after(STATUS_TIMEOUT).instant();
         let mut statuses = if self.queues.owns(name) {
-            self.queues.statuses(&query)
+            self.queues.ask_this_node(query, deadline).await?
         } else {
-            let deadline = Deadline::after(STATUS_TIMEOUT).instant();
             self.peers.ask(&owner, &query, deadline).await?
         };
         let status = statuses
@@ -353,7 +362,23 @@ impl ClusterQueues {
 struct Commanding<'a, P, C> {
     operations: &'a Operations<'a, P>,
     call: Call<'a>,
-    at: &'a AtOwner<C>,
+    at: Arc<AtOwner<C>>,
+}
+
+impl<P, C: QueueCommand> Commanding<'_, P, C> {
+    async fn run_here(
+        &self,
+        queue: &RunningQueue,
+        deadline: Deadline,
+    ) -> Result<C::Output, queues::Error> {
+        if C::RUNS_INLINE {
+            return Ok(self.at.run(queue, deadline).await?);
+        }
+        let at = Arc::clone(&self.at);
+        let queue = queue.clone();
+        let running = async move { at.run(&queue, deadline).await };
+        Ok(self.operations.queues.on_queue_thread(running).await??)
+    }
 }
 
 impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
@@ -385,12 +410,14 @@ impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
             Err(error) => return Ok(Err(error.clone().into())),
         };
         Ok(
-            match timeout_at(deadline.instant(), self.at.run(queue, deadline)).await {
-                Ok(Err(QueueError::Closed)) if command.effect() != Effect::WriteOnce => {
+            match timeout_at(deadline.instant(), self.run_here(queue, deadline)).await {
+                Ok(Err(queues::Error::Queue(QueueError::Closed)))
+                    if command.effect() != Effect::WriteOnce =>
+                {
                     return Err(TargetGone::QueueClosed);
                 }
-                Ok(Err(QueueError::Closed)) => Err(CallError::OutcomeUnknown),
-                Ok(result) => result.map_err(|error| queues::Error::from(error).into()),
+                Ok(Err(queues::Error::Queue(QueueError::Closed))) => Err(CallError::OutcomeUnknown),
+                Ok(result) => result.map_err(CallError::from),
                 Err(_) => Err(CallError::timeout(command.effect())),
             },
         )
@@ -400,7 +427,10 @@ impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
         &self,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Self::Output>, PeerError> {
-        let sending = self.operations.peers.forward(&self.call, self.at, attempt);
+        let sending = self
+            .operations
+            .peers
+            .forward(&self.call, &*self.at, attempt);
         Ok(sending.await?.map(|returned| Ok(returned?.value)))
     }
 }

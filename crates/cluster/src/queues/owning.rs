@@ -1,6 +1,7 @@
 //! Opens the queues that this node owns, and stops those that it no longer does.
 
 use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus,
 use sluice_runtime::Backoff;
 use sluice_types::{QueueName, QueueSpec};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
@@ -53,7 +54,7 @@ impl PeerCall for StatusQuery {
 pub(super) struct Owned {
     /// Every request needs this lock, so no queue's own lock is taken while it is held.
     slots: Mutex<HashMap<QueueName, Slot>>,
-    /// Sent when a queue has been opened or closed.
+    /// Sent when a queue has been opened, configured or closed.
     pub(super) changes: watch::Sender<()>,
     pub(super) wants_check: Notify,
     opening: Semaphore,
@@ -77,6 +78,12 @@ impl Owned {
             opening: Semaphore::new(PARALLEL_OPENS),
             memory,
         }
+    }
+
+    fn get(&self, name: &QueueName) -> Option<Result<RunningQueue, Error>> {
+        let slots = self.slots.lock();
+        let slot = slots.get(name).filter(|slot| slot.stop.is_some())?;
+        slot.queue.clone()
     }
 
     fn set(&self, name: &QueueName, queue: Option<Result<RunningQueue, Error>>) {
@@ -110,22 +117,48 @@ struct Opened {
 }
 
 impl ClusterQueues {
-    /// Returns a queue if it is open on this node, with its current configuration. The error says why
-    /// it could not be opened.
+    /// Returns a queue if it is open on this node, and already has its current configuration. The error
+    /// says why it could not be opened. This does not wait for the queue's lock.
     pub fn local(&self, name: &QueueName) -> Option<Result<Queue, Error>> {
         Some(self.running(name)?.map(|running| running.queue))
     }
 
     pub(super) fn running(&self, name: &QueueName) -> Option<Result<RunningQueue, Error>> {
-        let slots = self.0.owned.slots.lock();
-        let slot = slots.get(name).filter(|slot| slot.stop.is_some())?;
-        let running = match slot.queue.clone()? {
+        let running = match self.0.owned.get(name)? {
             Ok(running) => running,
             Err(error) => return Some(Err(error)),
         };
-        drop(slots);
-        running.configure(&self.lookup(name)?);
-        running.queue.is_open().then_some(Ok(running))
+        let is_current = running.revision >= self.lookup(name)?.revision;
+        (is_current && running.queue.is_open()).then_some(Ok(running))
+    }
+
+    /// Returns a queue if it is open on this node, even if it still has an earlier configuration.
+    pub fn opened(&self, name: &QueueName) -> Option<Queue> {
+        let queue = self.0.owned.get(name)?.ok()?.queue;
+        queue.is_open().then_some(queue)
+    }
+
+    /// Runs work that locks a queue on the queues' own threads, so that the caller's thread does not
+    /// wait for the lock. Dropping the future cancels the work.
+    pub(crate) async fn on_queue_thread<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let mut task = JoinSet::new();
+        task.spawn_on(work.in_current_span(), &self.0.runtime);
+        task.join_next().await.expect("the set has a task")
+    }
+
+    /// Like [`statuses`](Self::statuses), without blocking the caller's thread. Returns `None` at the
+    /// deadline.
+    pub async fn ask_this_node(
+        &self,
+        query: StatusQuery,
+        deadline: Instant,
+    ) -> Option<QueueStatuses> {
+        let this = self.clone();
+        let asking = self.on_queue_thread(async move { this.statuses(&query) });
+        timeout_at(deadline, asking).await.ok()?.ok()
     }
 
     /// Returns whether this node owns a queue, according to its copy of the registry.
@@ -180,19 +213,10 @@ impl ClusterQueues {
         let mut changes = self.0.registry.watch_queues();
         loop {
             self.reconcile(&peers);
-            self.configure_all();
             tokio::select! {
                 () = changes.changed() => {}
                 _ = timeout(CHECK_INTERVAL, self.0.owned.wants_check.notified()) => {}
             }
-        }
-    }
-
-    /// Gives each running queue its current configuration, even if it gets no requests.
-    fn configure_all(&self) {
-        let names = Vec::from_iter(self.0.owned.slots.lock().keys().cloned());
-        for name in names {
-            drop(self.local(&name));
         }
     }
 
@@ -250,16 +274,17 @@ impl ClusterQueues {
             match opened {
                 Ok(opened) => {
                     let queue = &opened.queue;
-                    owned.set(&name, Some(Ok(RunningQueue::new(queue.clone()))));
                     tracing::info!("this node owns the queue");
                     let stopping = async {
                         let _ = (&mut stopped).await;
                         let _ = timeout(HANDOVER_TIME, queue.stop()).await;
                     };
                     let error = tokio::select! {
-                        error = queue.run() => Some(error),
-                        error = self.maintain_log(&name, &opened) => Some(error),
+                        biased;
+                        never = self.follow_configuration(&name, queue) => match never {},
                         () = stopping => None,
+                        error = self.maintain_log(&name, &opened) => Some(error),
+                        error = queue.run() => Some(error),
                     };
                     owned.set(&name, None);
                     let is_stopped = owned
@@ -282,6 +307,21 @@ impl ClusterQueues {
                     owned.set(&name, Some(Err(error)));
                 }
             }
+        }
+    }
+
+    /// Gives a queue each new configuration, and then makes it available to requests.
+    async fn follow_configuration(&self, name: &QueueName, queue: &Queue) -> Infallible {
+        let mut changes = self.0.registry.watch_queues();
+        let mut running = RunningQueue::new(queue.clone());
+        loop {
+            if let Some(known) = self.lookup(name)
+                && running.revision < known.revision
+            {
+                running.configure(&known);
+                self.0.owned.set(name, Some(Ok(running.clone())));
+            }
+            changes.changed().await;
         }
     }
 

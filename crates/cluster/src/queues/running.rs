@@ -20,6 +20,8 @@ use super::KnownQueue;
 #[derive(Clone)]
 pub struct RunningQueue {
     pub queue: Queue,
+    /// The revision that the queue had when this clone was made. Reading it needs no lock.
+    pub(super) revision: QueueRevision,
     pub(crate) revisions: Arc<Revisions>,
 }
 
@@ -27,47 +29,37 @@ impl RunningQueue {
     pub(super) fn new(queue: Queue) -> Self {
         Self {
             queue,
+            revision: QueueRevision::default(),
             revisions: Arc::default(),
         }
     }
 
-    pub(super) fn configure(&self, known: &KnownQueue) {
+    pub(super) fn configure(&mut self, known: &KnownQueue) {
         self.revisions
             .advance_to(known, || self.queue.set_spec(&known.spec));
+        self.revision = known.revision;
     }
 }
 
 /// The revisions that an open queue has been given.
 #[derive(Default)]
 pub(crate) struct Revisions {
-    latest: Mutex<AppliedRevision>,
+    topics: Mutex<BTreeSet<TopicName>>,
     /// The last one that has added a topic. The first counts as such, because a new owner does not know
     /// the earlier ones. Requests hold the lock while they are polled.
     topic_added_in: RwLock<QueueRevision>,
 }
 
-#[derive(Default)]
-struct AppliedRevision {
-    revision: QueueRevision,
-    topics: BTreeSet<TopicName>,
-}
-
 impl Revisions {
-    /// Calls `apply`, unless the queue has this revision or a later one. If it adds a topic, no request that
-    /// was authorized for an earlier one runs by then.
+    /// Calls `apply` for a later revision. If it adds a topic, no request that was authorized for an earlier
+    /// one runs by then.
     fn advance_to(&self, known: &KnownQueue, apply: impl FnOnce()) {
-        let mut latest = self.latest.lock();
-        if known.revision <= latest.revision {
-            return;
-        }
-        if !known.spec.topics.is_subset(&latest.topics) {
+        let mut topics = self.topics.lock();
+        if !known.spec.topics.is_subset(&topics) {
             *self.topic_added_in.write() = known.revision;
         }
         apply();
-        *latest = AppliedRevision {
-            revision: known.revision,
-            topics: known.spec.topics.clone(),
-        };
+        topics.clone_from(&known.spec.topics);
     }
 
     /// Runs a request whose rights were checked for the revision `authorized`, until the queue gains a topic.

@@ -134,7 +134,7 @@ pub async fn serve_query<Q: PeerCall>(
 
 /// Returns the route that serves a command for the owner of a queue. Like all acknowledgements, it
 /// needs no place.
-pub const fn queue_route<C: QueueCommand + 'static>() -> Route {
+pub const fn queue_route<C: QueueCommand>() -> Route {
     peer_route(C::PATH, RouteAccess::Public, |request| {
         Box::pin(serve_queue_command::<C>(request))
     })
@@ -148,7 +148,7 @@ async fn serve_queue_command<C: QueueCommand>(
     match request
         .state()
         .operations()
-        .serve_command(request.call(), &command)
+        .serve_command(request.call(), command)
         .await
     {
         Err(CallError::Session(ownership::Error::Misdirected { epoch })) => {

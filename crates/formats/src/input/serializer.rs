@@ -229,7 +229,10 @@ impl Serializer {
             dialect: schema.dialect,
             max_len: record_bytes,
         };
-        let acquiring = timeout(deadline.remaining() / 2, schema.registry.acquire_worker());
+        let acquiring = timeout(
+            deadline.remaining() / 2,
+            schema.registry.acquire_worker(source.key),
+        );
         let permit = acquiring.await.map_err(|_| Error::Overloaded)?;
         let encoded = match permit.encode(source, &encoding, &texts).await {
             Ok(encoded) => encoded,

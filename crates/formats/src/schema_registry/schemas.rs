@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -493,7 +493,8 @@ impl CachedSchemaRegistry {
             let source = self.inner.source(schema_type(format)?, vec![document]);
             let registry = self.clone();
             let compiling = async move {
-                let permit = timeout_at(deadline.instant(), registry.acquire_worker()).await;
+                let permit =
+                    timeout_at(deadline.instant(), registry.acquire_worker(source.key)).await;
                 let permit = permit.map_err(|_| unavailable(TOO_LATE))?;
                 let (_, name) = registry.inner.try_compile(&permit, &source).await?;
                 Ok(name.ok().flatten().map(Arc::from))
@@ -628,7 +629,7 @@ impl CachedSchemaRegistry {
         let documents = (inner.fetch_references(&subject, definition, schema_type)).await?;
         let source = inner.source(schema_type, documents);
         let (_permit, bytes) = if schema_type.is_compiled_in_node() {
-            let permit = self.acquire_worker_unless(abandoned).await?;
+            let permit = self.acquire_worker_unless(&source, abandoned).await?;
             let bytes = match inner.try_compile(&permit, &source).await {
                 Ok((bytes, _)) => Ok(bytes),
                 Err(SchemaError::Unusable(reason)) => Err(reason),
@@ -678,7 +679,9 @@ impl CachedSchemaRegistry {
         let documents =
             (inner.fetch_references(&new.subject, new.schema.clone(), schema_type)).await?;
         let source = inner.source(schema_type, documents);
-        let permit = self.acquire_worker_unless(callers.closed()).await?;
+        let permit = self
+            .acquire_worker_unless(&source, callers.closed())
+            .await?;
         let (_, default_type) = inner.try_compile(&permit, &source).await?;
         drop(permit);
         default_type.map_err(SchemaError::Unusable)?;
@@ -703,23 +706,24 @@ impl CachedSchemaRegistry {
         Ok(id)
     }
 
-    /// Waits until this principal may use a worker.
-    pub(crate) async fn acquire_worker(&self) -> WorkerPermit<'_> {
+    /// Waits until this principal may use a worker for the source with this key.
+    pub(crate) async fn acquire_worker(&self, source_key: u64) -> WorkerPermit<'_> {
         self.inner
             .workers
-            .acquire_worker(self.principal.as_ref())
+            .acquire_worker(self.principal.as_ref(), source_key)
             .await
     }
 
     /// Like [`acquire_worker`](Self::acquire_worker), unless all callers have left by then.
     async fn acquire_worker_unless(
         &self,
+        source: &Source,
         abandoned: impl Future<Output = ()>,
     ) -> Outcome<WorkerPermit<'_>> {
         tokio::select! {
             biased;
             () = abandoned => Err(Failure::Own(TOO_LATE)),
-            permit = self.acquire_worker() => Ok(permit),
+            permit = self.acquire_worker(source.key) => Ok(permit),
         }
     }
 }
@@ -730,7 +734,6 @@ impl CachedSchemaRegistryInner {
             key: self.hasher.hash_one((schema_type.name, &documents)),
             schema_type,
             documents,
-            refusal: OnceLock::new(),
         }
     }
 

@@ -308,7 +308,7 @@ async fn waiting_schemas_delay_no_other_principal_and_abandoned_ones_are_not_com
     let other = of(&registry, "other");
     let inner = &registry.inner;
     let principal = greedy.principal.as_ref();
-    let compiling = greedy.acquire_worker().await;
+    let compiling = greedy.acquire_worker(0).await;
     tokio::select! {
         biased;
         _ = join_all((1..=60).map(|id| get(&greedy, id))) => panic!("it is not their turn"),

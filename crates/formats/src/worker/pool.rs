@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use moka::future::Cache;
+use moka::policy::EvictionPolicy;
 use nix::libc::{SIGABRT, SIGSEGV, SIGXCPU};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -26,6 +27,10 @@ use crate::schema::{Document, SchemaType};
 
 /// How long a worker may take that gets no processor time, for example because it was stopped.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// For how many schemas it is remembered that they cannot be compiled, and for how long.
+const MAX_REFUSALS: u64 = 256;
+const REFUSAL_TTL: Duration = Duration::from_secs(600);
 
 /// The number and the limits of the worker processes.
 #[derive(Clone, Debug)]
@@ -48,8 +53,6 @@ pub(crate) struct Source {
     pub(crate) key: u64,
     pub(crate) schema_type: &'static SchemaType,
     pub(crate) documents: Vec<Document>,
-    /// Why it cannot be compiled, once that is known.
-    pub(crate) refusal: OnceLock<String>,
 }
 
 impl Source {
@@ -63,7 +66,7 @@ impl Source {
 }
 
 /// Why work has no result.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WorkerError {
     /// The schema is not valid, or needs more memory than a worker has.
     Refused(String),
@@ -76,9 +79,21 @@ pub(crate) enum WorkerError {
     Failed,
 }
 
+/// The work of one principal with one schema.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct SchemaUse {
+    principal: Option<PrincipalName>,
+    source_key: u64,
+}
+
 pub(crate) struct Workers {
     config: WorkerConfig,
     permits: Permits,
+    /// Taken first, so that other schemas do not wait for all the requests with a costly one.
+    schema_permits: Permits<SchemaUse>,
+    /// Why sources cannot be compiled, by their keys. Finding that out can take longer than a client
+    /// waits, and its retries would occupy a worker forever.
+    refusals: Cache<u64, WorkerError>,
     idle: Mutex<Vec<Worker>>,
     /// The runtime that drives the sockets. The runtime of a caller may end before the worker.
     runtime: Handle,
@@ -87,7 +102,7 @@ pub(crate) struct Workers {
 /// The right to use a worker. If it is dropped during work, the worker is killed.
 pub(crate) struct WorkerPermit<'w> {
     workers: &'w Workers,
-    _permit: Permit,
+    _permits: [Permit; 2],
 }
 
 struct Worker {
@@ -102,6 +117,12 @@ impl Workers {
     pub(crate) fn new(config: WorkerConfig, runtime: Handle) -> Self {
         Self {
             permits: Permits::new(config.count, (config.count / 2).max(1)),
+            schema_permits: Permits::per_key(config.count),
+            refusals: Cache::builder()
+                .max_capacity(MAX_REFUSALS)
+                .eviction_policy(EvictionPolicy::lru())
+                .time_to_live(REFUSAL_TTL)
+                .build(),
             config,
             idle: Mutex::default(),
             runtime,
@@ -111,10 +132,17 @@ impl Workers {
     pub(crate) async fn acquire_worker(
         &self,
         principal: Option<&PrincipalName>,
+        source_key: u64,
     ) -> WorkerPermit<'_> {
+        let schema_use = SchemaUse {
+            principal: principal.cloned(),
+            source_key,
+        };
+        let of_schema = self.schema_permits.acquire(Some(&schema_use)).await;
+        let of_principal = self.permits.acquire(principal).await;
         WorkerPermit {
             workers: self,
-            _permit: self.permits.acquire(principal).await,
+            _permits: [of_schema, of_principal],
         }
     }
 
@@ -195,10 +223,22 @@ impl WorkerPermit<'_> {
         source: &Source,
         may_reuse: bool,
     ) -> Result<(Worker, Compiled), WorkerError> {
-        if let Some(reason) = source.refusal.get() {
-            return Err(WorkerError::Refused(reason.clone()));
+        let refusals = &self.workers.refusals;
+        if let Some(refusal) = refusals.get(&source.key).await {
+            return Err(refusal);
         }
-        let refuse = |reason| WorkerError::Refused(source.refusal.get_or_init(|| reason).clone());
+        let compiled = self.compile_in_worker(source, may_reuse).await;
+        if let Err(refusal @ (WorkerError::Refused(_) | WorkerError::Time)) = &compiled {
+            refusals.insert(source.key, refusal.clone()).await;
+        }
+        compiled
+    }
+
+    async fn compile_in_worker(
+        &self,
+        source: &Source,
+        may_reuse: bool,
+    ) -> Result<(Worker, Compiled), WorkerError> {
         let mut used = may_reuse.then(|| self.take_idle(source.key)).flatten();
         loop {
             let is_new = used.is_none();
@@ -210,10 +250,10 @@ impl WorkerPermit<'_> {
                 Ok(Ok(compiled)) => return Ok((worker, compiled)),
                 Ok(Err(reason)) => {
                     self.workers.idle.lock().push(worker);
-                    return Err(refuse(reason));
+                    return Err(WorkerError::Refused(reason));
                 }
                 Err(WorkerError::Memory { limit }) if is_new => {
-                    return Err(refuse(format!(
+                    return Err(WorkerError::Refused(format!(
                         "with its references, it needs more than {limit} bytes of memory: raise \
                          limits.schema_bytes"
                     )));
@@ -282,4 +322,52 @@ impl Worker {
 fn failed(reason: impl std::fmt::Display) -> WorkerError {
     tracing::warn!(%reason, "a worker process for schemas has failed");
     WorkerError::Failed
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+    use crate::tests::WORKERS;
+
+    fn one_worker() -> Workers {
+        Workers::new(
+            WorkerConfig {
+                count: 1,
+                ..WORKERS
+            },
+            Handle::current(),
+        )
+    }
+
+    #[tokio::test]
+    async fn schemas_take_turns() {
+        let workers = one_worker();
+        let served = Mutex::new(Vec::new());
+        let convert = async |source_key| {
+            let _permit = workers.acquire_worker(None, source_key).await;
+            served.lock().push(source_key);
+            tokio::task::yield_now().await;
+        };
+        join_all([1, 1, 1, 1, 2].map(convert)).await;
+        assert_eq!(*served.lock(), [1, 2, 1, 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_refused_schema_needs_no_worker_when_it_is_sent_again() {
+        let workers = one_worker();
+        let invalid = || Source {
+            key: 1,
+            schema_type: SchemaType::named("JSON").unwrap(),
+            documents: vec![Document::default()],
+        };
+        let permit = workers.acquire_worker(None, 1).await;
+        let refusal = permit.compile(&invalid()).await.err();
+        assert!(matches!(refusal, Some(WorkerError::Refused(_))));
+        workers.idle.lock().clear();
+
+        assert_eq!(permit.compile(&invalid()).await.err(), refusal);
+        assert!(workers.idle.lock().is_empty());
+    }
 }

@@ -121,7 +121,7 @@ async fn a_lack_of_time_blames_no_value_and_is_not_remembered() {
 async fn work_that_finds_no_worker_is_refused_before_its_deadline() {
     let registry = serve(&[("JSON", json!({"minimum": 0}).to_string())], 60).await;
     let numbers = serializer(&registry, Format::JsonSchema, 1).await;
-    let _busy = registry.acquire_worker().await;
+    let _busy = registry.acquire_worker(0).await;
     tokio::time::pause();
     let deadline = Deadline::after(Duration::from_secs(30));
     let values = [(&b"1"[..], RecordHeaders::empty())].into_iter();

@@ -10,6 +10,7 @@ use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
 use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
 use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
+use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{PushSpec, QueueName, QueueSpec};
 use tokio::sync::{Semaphore, watch};
@@ -311,7 +312,7 @@ impl<P: Peers + Clone> Pusher<P> {
             push: push.clone(),
             target,
             client,
-            encoder: parts.encoder.clone(),
+            encoder: parts.encoder.with_inline_allowance(Allowance::BRIEF),
             clock: Arc::clone(&parts.clock),
             memory: parts.response_budget.of(principal),
             conversions: Arc::clone(&self.conversions),

@@ -83,6 +83,13 @@ impl Allowance {
         bytes: UNCOUNTED_BYTES,
     };
 
+    /// For work on the threads of the queues. A message needs them many times on its way, and would wait
+    /// for the work of others each time.
+    pub const BRIEF: Self = Self {
+        steps: INLINE_STEPS / 32,
+        ..Self::INLINE
+    };
+
     /// For work on the pool. It has no time limit, because its result must not depend on the load.
     pub const POOLED: Self = Self {
         steps: u64::MAX,

@@ -14,7 +14,10 @@ use crate::{Error, HeadersFormat, MessageFormat};
 
 /// A writer of records as JSON. Clones share the schemas.
 #[derive(Clone)]
-pub struct RecordEncoder(Arc<RecordEncoderInner>);
+pub struct RecordEncoder {
+    inner: Arc<RecordEncoderInner>,
+    inline: Allowance,
+}
 
 struct RecordEncoderInner {
     registry: Option<CachedSchemaRegistry>,
@@ -23,10 +26,22 @@ struct RecordEncoderInner {
 
 impl RecordEncoder {
     pub fn new(registry: Option<CachedSchemaRegistry>) -> Self {
-        Self(Arc::new(RecordEncoderInner {
-            registry,
-            known: Mutex::default(),
-        }))
+        Self {
+            inner: Arc::new(RecordEncoderInner {
+                registry,
+                known: Mutex::default(),
+            }),
+            inline: Allowance::INLINE,
+        }
+    }
+
+    /// Returns a clone that writes a record on the caller's thread only within this allowance.
+    #[must_use]
+    pub fn with_inline_allowance(&self, inline: Allowance) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+            inline,
+        }
     }
 
     /// Appends the members of a record's JSON object, without its braces, so that others can be
@@ -54,7 +69,7 @@ impl RecordEncoder {
             KnownSchemas::default()
         };
         let payloads = PayloadWriter { format, schemas };
-        let mut inline = Allowance::INLINE;
+        let mut inline = self.inline;
         let written = inline.append(out, |out| write_members(out, &record, payloads, headers));
         match written {
             Ok(()) => work::pause(inline.spent() + record.size()).await,
@@ -103,7 +118,7 @@ impl RecordEncoder {
         record: RecordRef<'_>,
         deadline: Deadline,
     ) -> Result<Option<Vec<u8>>, Error> {
-        if self.0.registry.is_none() {
+        if self.inner.registry.is_none() {
             return Ok(None);
         }
         let format = MessageFormat::new(Some(Format::Auto), Some(Format::Binary));
@@ -124,7 +139,7 @@ impl RecordEncoder {
     ) -> Result<KnownSchemas, Error> {
         loop {
             let missing = {
-                let mut known = self.0.known.lock();
+                let mut known = self.inner.known.lock();
                 let schemas = &*known;
                 let payloads = PayloadWriter { format, schemas };
                 let found = match payloads.missing_schema(record) {
@@ -137,11 +152,11 @@ impl RecordEncoder {
                     Err(missing) => missing,
                 }
             };
-            let Some(registry) = &self.0.registry else {
+            let Some(registry) = &self.inner.registry else {
                 return Err(Error::SchemaRegistryNotConfigured);
             };
             let found = registry.of(principal).by_id(missing, deadline).await;
-            let stored = self.0.known.lock().store(missing, found);
+            let stored = self.inner.known.lock().store(missing, found);
             stored.map_err(Error::SchemaRegistryUnavailable)?;
         }
     }
@@ -179,6 +194,30 @@ mod tests {
         let expected = json!({"topic": "orders", "partition": 2, "offset": 7, "timestamp": -1,
             "key": null, "value": {"n": 1.10}, "headers": {"a": "1"}});
         assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn a_brief_allowance_leaves_only_small_records_on_the_thread_of_the_caller() {
+        let encoder = RecordEncoder::new(None).with_inline_allowance(Allowance::BRIEF);
+        let format = MessageFormat::new(Some(Format::String), Some(Format::String));
+        let format = (format, HeadersFormat::Object);
+        let deadline = Deadline::after(std::time::Duration::from_secs(60));
+        let share = ResponseBudget::new(1).waiting_share(None);
+        for (bytes, is_inline) in [(2_000, true), (200_000, false)] {
+            let value = vec![1; bytes];
+            let record = RecordRef {
+                topic: "orders",
+                partition: 0,
+                offset: Offset::ZERO,
+                timestamp: 0,
+                key: None,
+                value: Some(&value),
+                headers: RecordHeaders::empty(),
+            };
+            let mut out = Vec::new();
+            let written = encoder.write_members(&mut out, record, format, &share, false, deadline);
+            assert_eq!(written.await, Ok(is_inline), "{bytes} bytes");
+        }
     }
 
     #[tokio::test]

@@ -169,6 +169,7 @@ mod tests {
     use sluice_types::{Offset, RecordHeaders};
 
     use super::*;
+    use crate::tests::{CACHE_BYTES, WORKERS, serve_with};
 
     #[tokio::test]
     async fn the_members_are_those_of_a_record_in_a_session() {
@@ -198,13 +199,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_brief_allowance_leaves_only_small_records_on_the_thread_of_the_caller() {
-        let encoder = RecordEncoder::new(None).with_inline_allowance(Allowance::BRIEF);
-        let format = MessageFormat::new(Some(Format::String), Some(Format::String));
+        let item = json!({"type": "enum", "name": "Item", "symbols": ["s".repeat(100)]});
+        let schema = json!({"type": "array", "items": item}).to_string();
+        let document = json!({"schema": schema}).to_string();
+        let by_path = [("/schemas/ids/1".to_owned(), document)];
+        let registry = serve_with(by_path.into(), CACHE_BYTES, WORKERS).await;
+        let encoder = RecordEncoder::new(Some(registry)).with_inline_allowance(Allowance::BRIEF);
+        let format = MessageFormat::new(Some(Format::String), Some(Format::Avro));
         let format = (format, HeadersFormat::Object);
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let share = ResponseBudget::new(1).waiting_share(None);
-        for (bytes, is_inline) in [(2_000, true), (200_000, false)] {
-            let value = vec![1; bytes];
+        for (items, is_inline) in [(20, true), (2_000, false)] {
+            // The schema's id, a block for each item, and the end of the array.
+            let value = [vec![0, 0, 0, 0, 1], [2, 0].repeat(items), vec![0]].concat();
             let record = RecordRef {
                 topic: "orders",
                 partition: 0,
@@ -216,7 +223,7 @@ mod tests {
             };
             let mut out = Vec::new();
             let written = encoder.write_members(&mut out, record, format, &share, false, deadline);
-            assert_eq!(written.await, Ok(is_inline), "{bytes} bytes");
+            assert_eq!(written.await, Ok(is_inline), "{items} items");
         }
     }
 

@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -117,6 +117,9 @@ chart-config: $(TOOLS)/go $(TOOLS)/python ## as chart, and let the node check th
 
 image-lint: $(TOOLS)/python ## check the Dockerfile with hadolint
 	$(TOOLS)/python/bin/hadolint --no-color --failure-threshold style deploy/Dockerfile
+
+image-run: ## run three nodes of IMAGE with TLS to Kafka, and kill one (Docker, or Podman with ARGS=--engine=podman)
+	tests/checks/check-image-run $(IMAGE) $(ARGS)
 
 notices: ## write the third-party notices and the SBOM to .cache/notices (Debian: libssl-dev)
 	deploy/release/third-party --image .cache/notices

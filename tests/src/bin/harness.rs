@@ -27,6 +27,8 @@ enum Request {
         topics: BTreeMap<String, i32>,
         #[serde(default)]
         properties: BTreeMap<String, String>,
+        /// The plaintext port, which the harness must be told if `properties` sets the listeners.
+        port: Option<u16>,
     },
     Fill {
         topic: String,
@@ -94,8 +96,15 @@ impl Harness {
                 self.ports.push(port);
                 json!(number)
             }
-            Request::StartKafka { topics, properties } => {
+            Request::StartKafka {
+                topics,
+                properties,
+                port,
+            } => {
                 let mut builder = TestKafka::builder();
+                if let Some(port) = port {
+                    builder = builder.port(port);
+                }
                 for (key, value) in properties {
                     builder = builder.property(&key, value);
                 }

@@ -21,7 +21,7 @@ use tracing::Instrument;
 
 use crate::access::{HttpCredentials, challenge, explain_signatures, identify_signer};
 use crate::api_definition::{ApiDefinition, Dialect};
-use crate::connection::usage::{ConnectionUse, RequestPlace};
+use crate::connection::usage::{ConnectionUse, RequestPermit};
 use crate::connection::{
     SendState, allows_keep_alive, has_outdated_certificate, set_last_response, take_connection_data,
 };
@@ -57,7 +57,7 @@ struct ReceivedRequest<'a> {
     path: &'a PathRoutes,
     request_id: &'a HeaderValue,
     started_at: Instant,
-    place: &'a RequestPlace,
+    permit: &'a RequestPermit,
     connection: Option<&'a SendState>,
     certificate: Option<&'a ClientCertificate>,
     trace: &'a TraceSpan,
@@ -110,15 +110,15 @@ impl PortService {
         let span = labels.log_span(state, path.template, &trace);
         let closes_connection =
             has_outdated_certificate(&data, &*state.clock) || !allows_keep_alive(&http);
-        let place = RequestPlace::new(data.get::<ConnectionUse>().cloned());
-        place.track_body(&mut http);
+        let permit = RequestPermit::new(data.get::<ConnectionUse>().cloned());
+        permit.track_body(&mut http);
         let received = ReceivedRequest {
             http,
             decoded_path,
             path,
             request_id: &request_id,
             started_at,
-            place: &place,
+            permit: &permit,
             connection: connection.as_ref(),
             certificate: data.get(),
             trace: &trace,
@@ -133,10 +133,10 @@ impl PortService {
         }
         // A load balancer that avoids this node keeps the connections that clients already have.
         let is_avoided = state.tasks.is_shutting_down() || state.member.is_excluded();
-        if closes_connection || is_avoided || place.must_free_buffer() {
+        if closes_connection || is_avoided || permit.must_free_buffer() {
             set_last_response(&mut response, connection.as_ref());
         }
-        place.keep_for(response)
+        permit.keep_for(response)
     }
 
     async fn serve_client(
@@ -149,7 +149,7 @@ impl PortService {
         let path = received.path;
         let request_id = received.request_id;
         let started_at = received.started_at;
-        let place = received.place;
+        let permit = received.permit;
         let sending = received.connection.cloned();
         let trace = received.trace;
         let rules = state.browser_rules.of(port);
@@ -178,9 +178,9 @@ impl PortService {
         note_outcome(trace, &reply);
         let is_stream = reply.is_stream();
         if is_stream {
-            place.release_for_stream();
+            permit.release_for_stream();
         }
-        let principal = place.principal();
+        let principal = permit.principal();
         let mut response = reply
             .into_client_response(path.dialect, encoding, principal.as_ref(), sending)
             .await;
@@ -236,9 +236,9 @@ impl PortService {
             Ok(caller) => caller,
             Err(problem) => return Err(problem_reply(problem)),
         };
-        let place = match route.access {
+        let permit = match route.access {
             RouteAccess::Public => Ok(()),
-            _ => received.place.take(caller.sharing_principal()),
+            _ => received.permit.take(caller.sharing_principal()),
         };
         let accepted = (dialect.accepted_type)(http.headers());
         let mut request = RequestContext::new(
@@ -253,7 +253,7 @@ impl PortService {
         );
         request.dialect = dialect;
         request.port = port;
-        request.place = place;
+        request.permit = permit;
         request.connection = received.connection.cloned();
         request.details = record.details();
         let reply = (route.handler)(request).await.map_err(problem_reply)?;

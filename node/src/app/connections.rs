@@ -52,8 +52,8 @@ struct PortState {
     name: &'static str,
     open: IntGauge,
     max: usize,
-    /// The places for requests in progress.
-    places: Budget<Count>,
+    /// The permits for requests in progress.
+    permits: Budget<Count>,
     /// 0 if the port uses the open files that all other work leaves free.
     files_per_request: u64,
     memory: Budget,
@@ -108,7 +108,7 @@ impl ConnectionMetrics {
             name,
             open: self.open.with_label_values(&[name]),
             max,
-            places: Budget::count((others * 3 / 4).max(1) as u64),
+            permits: Budget::count((others * 3 / 4).max(1) as u64),
             files_per_request,
             memory: Budget::bytes(memory_bytes),
             table: Mutex::default(),
@@ -150,9 +150,9 @@ impl PortConnections {
         if is_counted && descriptor >= capacity.open_files().limit() {
             self.close_unused(capacity.step() / 4);
         }
-        let places = port.places.clone();
+        let permits = port.permits.clone();
         let memory = port.memory.clone();
-        let usage = ConnectionUse::new(address, places, port.files_per_request, memory);
+        let usage = ConnectionUse::new(address, permits, port.files_per_request, memory);
         let (handle, registration) = AbortHandle::new_pair();
         let mut table = port.table.lock();
         if table.by_number.len() + 1 >= port.max {
@@ -275,7 +275,7 @@ mod tests {
     use std::future::pending;
 
     use futures::FutureExt;
-    use sluice_http::connection::usage::RequestPlace;
+    use sluice_http::connection::usage::RequestPermit;
 
     use super::*;
 
@@ -291,7 +291,7 @@ mod tests {
         let connect = |host: u8| {
             let mut request = None;
             let serving = port.track(Some([10, 0, 0, host].into()), 0, |usage| {
-                request = Some(RequestPlace::new(Some(usage)));
+                request = Some(RequestPermit::new(Some(usage)));
                 pending::<()>()
             });
             (serving, request.unwrap())
@@ -302,7 +302,7 @@ mod tests {
         let (serving, request) = open.remove(2);
         assert!(request.take(Some(&"billing".parse().unwrap())).is_ok());
         drop(request);
-        open.insert(2, (serving, RequestPlace::new(None)));
+        open.insert(2, (serving, RequestPermit::new(None)));
         open.extend([2, 3].map(connect));
         let is_closed = open
             .iter_mut()
@@ -326,7 +326,7 @@ mod tests {
             let mut request = None;
             let serving = port.track(None, 0, |usage| {
                 usage.set_backlog(unsent, 0);
-                request = Some(RequestPlace::new(Some(usage)));
+                request = Some(RequestPermit::new(Some(usage)));
                 pending::<()>()
             });
             let request = request.unwrap();
@@ -353,7 +353,7 @@ mod tests {
                 usage.note_received(received);
                 usage.note_request();
                 usage.set_backlog(0, pipelined);
-                request = Some(RequestPlace::new(Some(usage)));
+                request = Some(RequestPermit::new(Some(usage)));
                 pending::<()>()
             });
             assert!(request.as_ref().unwrap().take(None).is_ok());
@@ -376,7 +376,7 @@ mod tests {
                 usage.note_received(received);
                 usage.note_request();
                 usage.set_backlog(0, pipelined);
-                request = Some(RequestPlace::new(Some(usage)));
+                request = Some(RequestPermit::new(Some(usage)));
                 pending::<()>()
             });
             assert!(

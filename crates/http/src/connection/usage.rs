@@ -2,7 +2,7 @@
 //! on a port.
 //!
 //! ```text
-//!   connections of a port  |<-- at most 3/4: requests that have a place -->|<-- all others -->|
+//!   connections of a port  |<-- at most 3/4: requests with a permit ------>|<-- all others -->|
 //!                               a principal can have as many                 idle, probes, TLS
 //!                               as are still free                            handshakes, ...
 //! ```
@@ -51,7 +51,7 @@ pub enum Client {
 pub struct UseSummary {
     pub client: Client,
     pub used_at: Instant,
-    /// Whether none of its requests has a place, and no other node uses it.
+    /// Whether none of its requests has a permit, and no other node uses it.
     pub is_unused: bool,
     /// Whether it has unsent or unprocessed data now, and not just the buffer of an earlier request.
     pub has_backlog: bool,
@@ -66,9 +66,9 @@ pub struct ConnectionUse(Arc<Mutex<UseState>>);
 struct UseState {
     client: Client,
     used_at: Instant,
-    /// The places for requests on this port.
-    places: Budget<Count>,
-    held_places: usize,
+    /// The permits for requests on this port.
+    permits: Budget<Count>,
+    held_permits: usize,
     is_multiplexed: bool,
     files_per_request: u64,
     /// `None` after the port has closed the connection.
@@ -100,12 +100,12 @@ impl UseState {
 }
 
 impl ConnectionUse {
-    /// Begins to track a new connection to a port with these places for requests. Its memory is
+    /// Begins to track a new connection to a port with these permits for requests. Its memory is
     /// counted even if there is no capacity: the port must close connections then. A request needs
     /// `files_per_request` of the open files of the process.
     pub fn new(
         address: Option<IpAddr>,
-        places: Budget<Count>,
+        permits: Budget<Count>,
         files_per_request: u64,
         memory: Budget,
     ) -> Self {
@@ -113,8 +113,8 @@ impl ConnectionUse {
         Self(Arc::new(Mutex::new(UseState {
             client: Client::Address(address),
             used_at: Instant::now(),
-            places,
-            held_places: 0,
+            permits,
+            held_permits: 0,
             is_multiplexed: false,
             files_per_request,
             memory: Some(memory),
@@ -144,7 +144,7 @@ impl ConnectionUse {
     pub fn note_received(&self, bytes: usize) {
         let mut state = self.state();
         // The HTTP server discards the body of a refused request.
-        let max = match state.held_places {
+        let max = match state.held_permits {
             0 => MAX_READ_BYTES,
             _ => MAX_PIPELINED_BYTES,
         };
@@ -168,7 +168,7 @@ impl ConnectionUse {
         UseSummary {
             client: state.client.clone(),
             used_at: state.used_at,
-            is_unused: state.held_places == 0 && !state.is_multiplexed,
+            is_unused: state.held_permits == 0 && !state.is_multiplexed,
             has_backlog: state.unsent + state.pipelined > 0 || state.received > FIRST_READ_BYTES,
             bytes: state.memory.as_ref().map_or(0, Reservation::amount),
         }
@@ -184,15 +184,15 @@ impl ConnectionUse {
     }
 }
 
-/// The place of a request on its port, if it has got one.
-pub struct RequestPlace {
+/// The permit of a request on its port, if it has got one.
+pub struct RequestPermit {
     connection: Option<ConnectionUse>,
     held: OnceCell<Cell<Option<Reservation<Count>>>>,
     open_files: Cell<Option<Reservation<Count>>>,
 }
 
-impl RequestPlace {
-    /// Begins without a place. Without a connection, nothing is limited.
+impl RequestPermit {
+    /// Begins without a permit. Without a connection, nothing is limited.
     pub fn new(connection: Option<ConnectionUse>) -> Self {
         Self {
             connection,
@@ -212,7 +212,7 @@ impl RequestPlace {
         }
     }
 
-    /// Takes a place when it is known who sends the request.
+    /// Takes a permit when it is known who sends the request.
     ///
     /// # Errors
     /// The limit that leaves none.
@@ -224,32 +224,34 @@ impl RequestPlace {
         if let Some(name) = principal.filter(|_| state.principal() != principal) {
             state.client = Client::Principal(name.clone());
         }
-        let place = state.places.of(principal).try_reserve(1);
-        let place = place.map_err(|_| Limit::RequestsInProgress)?;
+        let permit = state.permits.of(principal).try_reserve(1);
+        let permit = permit.map_err(|_| Limit::RequestsInProgress)?;
         let capacity = Capacity::of_process();
         let mut open_files = capacity.open_files().of(principal).begin();
         // A few requests are always served, so that clients can delete their sessions.
-        if state.files_per_request == 0 || state.places.used() <= capacity.step() / 2 {
+        if state.files_per_request == 0 || state.permits.used() <= capacity.step() / 2 {
             open_files.force_set(state.files_per_request);
         } else {
             let reserved = open_files.try_grow(state.files_per_request);
             reserved.map_err(|_| Limit::OpenFiles)?;
         }
         self.open_files.set(Some(open_files));
-        state.held_places += usize::from(self.held.set(Cell::new(Some(place))).is_ok());
+        state.held_permits += usize::from(self.held.set(Cell::new(Some(permit))).is_ok());
         Ok(())
     }
 
-    /// Returns the principal in whose share the place counts.
+    /// Returns the principal in whose share the permit counts.
     pub(crate) fn principal(&self) -> Option<PrincipalName> {
         let held = self.held.get()?;
-        let place = held.take();
-        let principal = place.as_ref().and_then(|place| place.principal().cloned());
-        held.set(place);
+        let permit = held.take();
+        let principal = permit
+            .as_ref()
+            .and_then(|permit| permit.principal().cloned());
+        held.set(permit);
         principal
     }
 
-    /// Frees the place, because streams have a limit of their own. A full port still does not close
+    /// Frees the permit, because streams have a limit of their own. A full port still does not close
     /// the connection.
     pub(crate) fn release_for_stream(&self) {
         drop(self.held.get().map(Cell::take));
@@ -270,28 +272,33 @@ impl RequestPlace {
         })
     }
 
-    /// Keeps the place until the connection has taken the response.
+    /// Keeps the permit until the connection has taken the response.
     pub(crate) fn keep_for(self, response: HttpResponse<BoxBody>) -> HttpResponse<BoxBody> {
-        response.map_body(|_, body| BoxBody::new(BodyWithPlace { body, _place: self }))
+        response.map_body(|_, body| {
+            BoxBody::new(BodyWithPermit {
+                body,
+                _permit: self,
+            })
+        })
     }
 }
 
-impl Drop for RequestPlace {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         if let Some(connection) = self.held.get().and(self.connection.as_ref()) {
             let mut state = connection.state();
-            state.held_places -= 1;
+            state.held_permits -= 1;
             state.used_at = Instant::now();
         }
     }
 }
 
-struct BodyWithPlace {
+struct BodyWithPermit {
     body: BoxBody,
-    _place: RequestPlace,
+    _permit: RequestPermit,
 }
 
-impl MessageBody for BodyWithPlace {
+impl MessageBody for BodyWithPermit {
     type Error = <BoxBody as MessageBody>::Error;
 
     fn size(&self) -> BodySize {
@@ -317,7 +324,7 @@ mod tests {
             let connection = ConnectionUse::new(None, Budget::count(1), 0, memory.clone());
             connection.note_received(received);
             connection.note_request();
-            RequestPlace::new(Some(connection))
+            RequestPermit::new(Some(connection))
         };
         let small = connect(FIRST_READ_BYTES);
         let large = connect(128 << 10);

@@ -34,7 +34,7 @@ pub(super) const CLOSED: &str = "closed";
 /// A guard that counts a stream while it is open, and records its end.
 pub(super) struct OpenStream {
     state: Arc<AppState>,
-    _place: Reservation<Count>,
+    _permit: Reservation<Count>,
     /// For the audit log, if there is one.
     operation: Option<Box<Operation>>,
     span: Span,
@@ -46,14 +46,14 @@ pub(super) struct OpenStream {
 impl OpenStream {
     pub(super) fn new(
         state: Arc<AppState>,
-        place: Reservation<Count>,
+        permit: Reservation<Count>,
         operation: Option<Box<Operation>>,
         listed: ListedStream,
     ) -> Self {
         Self {
             listed: state.streams.list.add(listed),
             state,
-            _place: place,
+            _permit: permit,
             operation,
             span: Span::current(),
             bytes: 0,

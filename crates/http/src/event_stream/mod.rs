@@ -66,7 +66,7 @@ struct Metrics {
 #[derive(Clone)]
 pub struct OpenStreams {
     limit: usize,
-    places: Budget<Count>,
+    permits: Budget<Count>,
     list: Arc<StreamList>,
     /// The time within which all streams must end.
     ending: watch::Sender<Option<Duration>>,
@@ -82,7 +82,7 @@ impl OpenStreams {
         metrics.ended.with_label_values(&[body::CLOSED]);
         Ok(Self {
             limit,
-            places: Budget::count(limit as u64).with_gauge(metrics.open.clone()),
+            permits: Budget::count(limit as u64).with_gauge(metrics.open.clone()),
             list: Arc::default(),
             ending: watch::Sender::new(None),
             metrics,
@@ -111,7 +111,10 @@ impl OpenStreams {
         self.list.search(text, limit)
     }
 
-    fn take_place(&self, principal: Option<&PrincipalName>) -> Result<Reservation<Count>, Problem> {
+    fn take_permit(
+        &self,
+        principal: Option<&PrincipalName>,
+    ) -> Result<Reservation<Count>, Problem> {
         if self.ending.borrow().is_some() {
             return Err(shutting_down());
         }
@@ -121,7 +124,7 @@ impl OpenStreams {
                 ..Limit::OpenFiles.into()
             });
         }
-        self.places
+        self.permits
             .of(principal)
             .try_reserve(1)
             .map_err(|_| Problem::from(Limit::StreamsPerNode).with("limit", self.limit))
@@ -219,9 +222,9 @@ where
 {
     let input: I = parse(&mut request).await?;
     let state = Arc::clone(request.state());
-    let place = state
+    let permit = state
         .streams
-        .take_place(request.caller().sharing_principal())?;
+        .take_permit(request.caller().sharing_principal())?;
     let StreamStart(first, framing) = StreamStart::new(request.headers());
     let is_head = request.method() == "HEAD";
     let audited = state.access.audit.is_on();
@@ -246,7 +249,7 @@ where
     if is_head {
         return Ok(reply);
     }
-    let stream = OpenStream::new(state, place, operation, listed);
+    let stream = OpenStream::new(state, permit, operation, listed);
     let source = source.boxed_local();
     let end = end.boxed_local();
     Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))

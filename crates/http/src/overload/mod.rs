@@ -83,13 +83,13 @@ impl RequestContext {
     /// has left, this never returns.
     ///
     /// # Errors
-    /// 429 if new work has no place on its port, or has waited too long. 504 at the deadline.
+    /// 429 if new work has no permit on its port, or has waited too long. 504 at the deadline.
     pub(crate) async fn take_turn(
         &mut self,
         work: Work,
         required: &RequiredRights<'_>,
     ) -> Result<(), Problem> {
-        if let Err(limit) = self.place
+        if let Err(limit) = self.permit
             && !self.is_acknowledgement
         {
             return self.refuse(work, limit);

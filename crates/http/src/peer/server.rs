@@ -21,7 +21,7 @@ use tracing::Instrument;
 use super::heads::{CallHead, encode};
 use super::raft;
 use crate::api_definition::{ApiDefinition, Dialect};
-use crate::connection::usage::{ConnectionUse, RequestPlace};
+use crate::connection::usage::{ConnectionUse, RequestPermit};
 use crate::connection::{Connection, Stream};
 use crate::error::{Applied, Code, Problem};
 use crate::reply::Reply;
@@ -165,12 +165,12 @@ impl PeerService {
         usage: Option<ConnectionUse>,
     ) {
         let received_at = request.received_at;
-        let place = RequestPlace::new(usage);
+        let permit = RequestPermit::new(usage);
         let mut reply = tokio::select! {
             // A call that was cancelled on its way is not begun.
             biased;
             () = responder.cancelled() => return,
-            reply = self.respond(request, &place) => reply,
+            reply = self.respond(request, &permit) => reply,
         };
         if !reply.may_send() {
             // Another node owns the session by now.
@@ -185,7 +185,7 @@ impl PeerService {
         }
     }
 
-    async fn respond(&self, request: Request, place: &RequestPlace) -> Reply {
+    async fn respond(&self, request: Request, permit: &RequestPermit) -> Reply {
         let state = &self.state;
         let (head, found) = match self.read_head(&request.head) {
             Ok(read) => read,
@@ -213,7 +213,7 @@ impl PeerService {
         let span = labels.log_span(state, found.route.path, &trace);
         // Pinned here, because a future that is passed on by value is copied.
         let handling = pin!(async {
-            match self.run_handler(found, head, request, place).await {
+            match self.run_handler(found, head, request, permit).await {
                 Err(problem) if problem.code.applied() == Applied::NotHere => {
                     Ok(Reply::misdirected(None))
                 }
@@ -246,7 +246,7 @@ impl PeerService {
         PeerRoute { route, dialect }: PeerRoute,
         mut head: CallHead,
         request: Request,
-        place: &RequestPlace,
+        permit: &RequestPermit,
     ) -> Result<Reply, Problem> {
         let caller = match route.access {
             RouteAccess::Public => Caller::UNRESTRICTED,
@@ -255,7 +255,7 @@ impl PeerService {
         let state = Arc::clone(&self.state);
         let mut context = RequestContext::of_call(state, route, head, request, caller);
         context.dialect = dialect;
-        context.place = place.take(context.caller().sharing_principal());
+        context.permit = permit.take(context.caller().sharing_principal());
         (route.handler)(context).await
     }
 }

@@ -85,8 +85,8 @@ pub struct RequestContext {
     attached_records: Option<AttachedRecords>,
     /// The session, if its id is not in the path.
     consumer_id: Option<ConsumerId>,
-    /// Whether the request has a place on its port, or the limit that leaves none.
-    pub(crate) place: Result<(), Limit>,
+    /// Whether the request has a permit on its port, or the limit that leaves none.
+    pub(crate) permit: Result<(), Limit>,
     pub(crate) is_acknowledgement: bool,
     pub(crate) has_had_turn: bool,
     /// Set while it counts in the window of its flow.
@@ -153,7 +153,7 @@ impl RequestContext {
             body_memory: BodyReservation::default(),
             attached_records: None,
             consumer_id: None,
-            place: Ok(()),
+            permit: Ok(()),
             is_acknowledgement: false,
             has_had_turn: false,
             open: None,

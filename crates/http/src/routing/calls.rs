@@ -133,7 +133,7 @@ pub async fn serve_query<Q: PeerCall>(
 }
 
 /// Returns the route that serves a command for the owner of a queue. Like all acknowledgements, it
-/// needs no place.
+/// needs no permit.
 pub const fn queue_route<C: QueueCommand>() -> Route {
     peer_route(C::PATH, RouteAccess::Public, |request| {
         Box::pin(serve_queue_command::<C>(request))

@@ -442,7 +442,7 @@ impl ClusterQueues {
         let storage = self.storage(name);
         let cluster = self.cluster();
         let ask = || async { Ok(storage.has_own_log(&cluster).await?) };
-        self.with_retries(deadline, ask).await
+        self.with_retries(deadline.into(), ask).await
     }
 
     /// Deletes a queue, and afterwards its delivery log. Returns false if another change came first. It

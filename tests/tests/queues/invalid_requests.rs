@@ -10,7 +10,7 @@ use crate::errors::invalid_fields;
 #[tokio::test]
 async fn all_errors_are_reported_at_once() {
     let client = TestNode::shared().await.client();
-    let cases: [(Method, &str, Value, &[&str]); 20] = [
+    let cases: [(Method, &str, Value, &[&str]); 21] = [
         (
             Method::POST,
             "q/receive",

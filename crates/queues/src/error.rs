@@ -45,7 +45,7 @@ pub enum Error {
     AmbiguousPosition(Position),
     #[error("a tenant is selected, but the queue has no tenant header")]
     NoTenants,
-    /// A replay of one position would deliver nothing, for this reason.
+    /// A replay would not deliver the position at which it begins, for this reason.
     #[error("{0}")]
     NotReplayable(&'static str),
     /// A replay must read all open dead letters to leave their jobs out, and could not do that in time.

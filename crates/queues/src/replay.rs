@@ -224,7 +224,7 @@ impl Queue {
             None => {
                 this.lock().engine.replays().check_none_running()?;
                 let plan = self.plan_replay(id, selection, deadline).await?;
-                self.check_delivers_job(&selection.selector, &plan).await?;
+                self.check_positions(&selection.selector, &plan).await?;
                 this.change(|engine| engine.replays().start(plan))?
             }
         };
@@ -274,12 +274,14 @@ impl Queue {
         Ok(plan)
     }
 
-    /// Refuses the replay of one job if it would finish without delivering that.
-    async fn check_delivers_job(
-        &self,
-        selector: &Selector,
-        plan: &ReplayPlan,
-    ) -> Result<(), Error> {
+    /// Refuses the replay of one job if it would finish without delivering that, and that of a range whose
+    /// beginning Kafka has deleted.
+    async fn check_positions(&self, selector: &Selector, plan: &ReplayPlan) -> Result<(), Error> {
+        if selector.range.is_some() && plan.has_deleted_records() {
+            return Err(Error::NotReplayable(
+                "Kafka has deleted its record: a dry run shows where the partition begins",
+            ));
+        }
         let Some(job) = &selector.job else {
             return Ok(());
         };

@@ -193,14 +193,11 @@ impl Inner {
         Ok(())
     }
 
-    /// Does the same, and also refuses an ambiguous position without a time.
+    /// Does the same, and also refuses an ambiguous position.
     pub(crate) fn check_selector_of_action(&self, selector: &Selector) -> Result<(), Error> {
         if let Some(job) = &selector.job {
             self.lock().engine.jobs().for_action(job)?;
-        } else if let Some(range) = &selector.range
-            && selector.from.is_none()
-            && selector.until.is_none()
-        {
+        } else if let Some(range) = &selector.range {
             self.lock().engine.jobs().check_unambiguous(range)?;
         }
         self.check_selector(selector)

@@ -349,7 +349,7 @@ async fn delete(
             // Only the log knows whose messages it has. Without one to delete, the request ends none.
             Err(problem) if problem.code == Code::DeliveryLogUnusable => {
                 if queues.has_own_log(name, deadline).await? {
-                    return Err(unknown_topics(name));
+                    return Err(unknown_topics(name, &problem));
                 }
             }
             checked => checked?,
@@ -360,9 +360,10 @@ async fn delete(
     }
 }
 
-fn unknown_topics(name: &QueueName) -> Problem {
+fn unknown_topics(name: &QueueName, cause: &Problem) -> Problem {
     let detail = format!(
-        "The delivery log cannot be used, so your rights for the topics of its messages cannot be checked. Repair the log, or first delete its topic {} in Kafka.",
+        "{} Without the log, your rights for the topics of its messages cannot be checked. Repair it, or first delete its topic {} in Kafka.",
+        cause.detail,
         sluice_queues::log_topic(name)
     );
     Problem::new(Code::DeliveryLogUnusable, detail)

@@ -325,7 +325,7 @@ codes! {
         }
         AmbiguousPosition = "ambiguous_position", 409, "Several messages have had this position", Client, Refused {
             cause: "The topic was created again, or Kafka has lost the end of the partition, and another record has got the offset.",
-            action: "Add the `timestamp` of the record. A look-up of the position lists the messages with their timestamps.",
+            action: "Select one position and add the `timestamp` of its record, or select by time instead. A look-up of the position lists the messages with their timestamps.",
         }
         ReplayNotFound = "replay_not_found", 404, "No such replay", Client, Refused {
             cause: "None of the queue's last 10 replays has this id.",

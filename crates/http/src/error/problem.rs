@@ -662,7 +662,7 @@ impl From<sluice_queues::Error> for Problem {
             Error::TopicAdded => Self::new(Code::OwnerUnavailable, to_sentence(&error.to_string())),
             Error::AmbiguousPosition(_) => {
                 let detail = format!(
-                    "{error}, so add the timestamp of the record, or from or until for a range of offsets"
+                    "{error}, so select one position and add the timestamp of its record, or select by time instead"
                 );
                 Self::new(Code::AmbiguousPosition, to_sentence(&detail))
             }

@@ -56,6 +56,13 @@ impl ReplayPlan {
             .collect()
     }
 
+    /// Returns whether Kafka has deleted records that may have been selected.
+    pub(crate) fn has_deleted_records(&self) -> bool {
+        self.sources
+            .values()
+            .any(|planned| planned.deleted_before.is_some())
+    }
+
     pub(crate) fn leave_out(&mut self, job: Id, queue: QueueView<'_>) {
         if let Some(source) = queue.state.sources.get(&job.source)
             && source.still_has(job.offset)

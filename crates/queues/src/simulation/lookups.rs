@@ -295,14 +295,13 @@ fn a_position_that_two_jobs_have_had_needs_a_timestamp() {
 }
 
 #[test]
-fn a_range_with_a_position_that_two_jobs_have_had_needs_a_time() {
+fn a_range_with_a_position_that_two_jobs_have_had_is_refused() {
     run(7, async {
         let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
         world.produce_many(2, delayed(secs(100)));
         world.scan().await;
         sleep(secs(10)).await;
         world.broker.recreate(TOPIC);
-        let recreated_at = world.broker.now();
         world.produce_many(5, JOB);
         let offsets = |first, until| Selector {
             range: Some(OffsetRange {
@@ -318,12 +317,7 @@ fn a_range_with_a_position_that_two_jobs_have_had_needs_a_time() {
             .await;
         assert_eq!(refused, Err(Error::AmbiguousPosition(position(1))));
         assert_eq!(world.cancel_selected(bulk(&offsets(2, 4))).await, 2);
-        let in_new_topic = Selector {
-            from: Some(recreated_at),
-            ..offsets(0, 2)
-        };
-        assert_eq!(world.cancel_selected(bulk(&in_new_topic)).await, 2);
-        assert_eq!(numbers(&world.drain(secs(200)).await), [0, 1, 6]);
+        assert_eq!(numbers(&world.drain(secs(200)).await), [0, 1, 2, 3, 6]);
     });
 }
 

@@ -315,7 +315,10 @@ impl Run {
         assert_eq!(counted.matching, expected.len() as u64, "{selection:?}");
         assert_eq!(counted.matching + counted.left_out, in_topic.len() as u64);
         let started = queue.start_replay(&id, &selection, far_deadline()).await;
-        if selection.selector.job.is_some() && expected.is_empty() {
+        let range = selection.selector.range.as_ref();
+        let is_cut_off =
+            range.is_some_and(|range| !self.jobs[self.index_of(&range.first)].is_in_topic);
+        if is_cut_off || (selection.selector.job.is_some() && expected.is_empty()) {
             assert!(matches!(started, Err(Error::NotReplayable(_))));
             return;
         }

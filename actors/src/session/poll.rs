@@ -488,7 +488,8 @@ impl SessionActor {
             .observe(waiting.received_at.elapsed().as_secs_f64());
         self.idle_timer.reset();
         // Unread offsets alone prove nothing: they may be those of an open transaction.
-        let is_behind = records > 0 && self.has_records_for_waiting_polls(records);
+        let is_behind = self.member.state.has_response_in_flight()
+            && self.has_records_for_waiting_polls(records);
         self.polls.set_behind(is_behind);
         let queueing_delay = self.polls.queueing_delay(&waiting);
         // If the client is gone, the response is dropped here, and this reports it as lost.

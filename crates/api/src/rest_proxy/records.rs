@@ -131,7 +131,9 @@ pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, 
     let (mut lines, written) = write(&request, &input.topic, texts, buffered.begin_more()).await;
     // Every JSON response gets its last line break when it is sent.
     lines.pop();
-    Ok(Reply::new(JSON, lines).with_record_count(written))
+    let result = Ok(Reply::new(JSON, lines).with_record_count(written));
+    request.leave_window(&result);
+    result
 }
 
 async fn write_stream(

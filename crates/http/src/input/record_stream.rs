@@ -28,6 +28,8 @@ impl RecordStream {
     /// 415 if the body is not declared as uncompressed JSON.
     pub fn new(mut request: RequestContext) -> Result<Self, Problem> {
         check_content_type(request.headers(), request.dialect)?;
+        // A stream is mostly idle, and reads no further records while it writes.
+        request.open = None;
         let access_end = request.access_end(&RequiredRights::default());
         let stopping = request.state().streams.wait_for_end();
         let end = async move {

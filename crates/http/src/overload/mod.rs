@@ -22,6 +22,7 @@ mod windows;
 use std::future::pending;
 use std::time::Duration;
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::EXPECT;
 use sluice_access_rules::RequiredRights;
 use sluice_admission::audit::AuditedAction;
@@ -143,18 +144,22 @@ impl RequestContext {
     }
 
     /// Tells the window of the request's flow how the request has ended.
-    pub(crate) fn leave_window(&mut self, result: &Result<Reply, Problem>) {
+    pub fn leave_window(&mut self, result: &Result<Reply, Problem>) {
         let Some(open) = self.open.take() else {
             return;
         };
         let code = match result {
+            // Its records are not written yet.
+            Ok(reply) if reply.status() == StatusCode::ACCEPTED => {
+                return open.end(Ending::Inconclusive);
+            }
             Ok(reply) => reply.code,
             Err(problem) => Some(problem.code),
         };
         open.end(match code {
             None => Ending::Served,
             Some(Code::NodeBusy) => Ending::RefusedByOwner,
-            Some(_) => Ending::Failed,
+            Some(_) => Ending::Inconclusive,
         });
     }
 

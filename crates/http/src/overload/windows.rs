@@ -48,8 +48,15 @@ struct LateRun {
 struct Window {
     /// The times of the recent responses.
     served: VecDeque<Instant>,
+    began_at: Instant,
     ends_at: Instant,
     cause: Congestion,
+}
+
+impl Window {
+    fn extend(&mut self, congested_until: Instant) {
+        self.ends_at = self.ends_at.max(congested_until + DRAINED_AFTER);
+    }
 }
 
 /// The place where the requests of a flow wait too long.
@@ -74,7 +81,7 @@ impl Windows {
             shows_base_delay: state.open <= MIN_WINDOW,
             begun_at: now,
             reported_delay: Cell::default(),
-            ending: Ending::ClientLeft,
+            ending: Ending::Dropped,
         })
     }
 }
@@ -110,13 +117,27 @@ impl FlowState {
     }
 
     fn keep_window(&mut self, cause: Congestion, now: Instant) {
-        let served = self.window.take().map(|window| window.served);
-        self.window = Some(Window {
-            served: served.unwrap_or_default(),
-            ends_at: now + DRAINED_AFTER,
+        let window = self.window.get_or_insert(Window {
+            served: VecDeque::new(),
+            began_at: now,
+            ends_at: now,
             cause,
         });
+        window.extend(now);
         self.late_run = None;
+    }
+
+    fn note_abandoned(&mut self, begun_at: Instant, now: Instant) {
+        if let Some(run) = &mut self.late_run {
+            run.has_client_left = true;
+        }
+        // The work that has caused the window can outlast its clients. Later requests do not count,
+        // or those for one unavailable partition would keep the window for ever.
+        if let Some(window) = &mut self.window
+            && begun_at <= window.began_at
+        {
+            window.extend(now + DRAINED_AFTER);
+        }
     }
 
     fn note_served(&mut self, delay: Duration, now: Instant) {
@@ -125,7 +146,7 @@ impl FlowState {
             window.served.push_back(now);
             // A full window keeps the delay near its bound, and sometimes below it.
             if queueing_delay >= MAX_DELAY / 2 {
-                window.ends_at = now + DRAINED_AFTER;
+                window.extend(now);
             }
             return;
         }
@@ -150,9 +171,10 @@ impl FlowState {
 pub(super) enum Ending {
     Served,
     RefusedByOwner,
-    /// With an error, which says nothing about the load.
-    Failed,
-    ClientLeft,
+    /// With a response that says nothing about the load, such as an error.
+    Inconclusive,
+    /// Without a result of its handler. After a long time, this means that its client has left.
+    Dropped,
 }
 
 /// A guard that counts a request as open.
@@ -204,12 +226,10 @@ impl Drop for OpenRequest {
                 state.note_served(delay, now);
             }
             Ending::RefusedByOwner => state.keep_window(Congestion::Owner, now),
-            Ending::Failed => {}
-            Ending::ClientLeft => {
-                if let Some(run) = &mut state.late_run {
-                    run.has_client_left = true;
-                }
+            Ending::Dropped if now - self.begun_at >= MAX_DELAY => {
+                state.note_abandoned(self.begun_at, now)
             }
+            Ending::Dropped | Ending::Inconclusive => {}
         }
         state.open -= 1;
         if !state.is_in_use(now) {
@@ -287,6 +307,17 @@ mod tests {
         model.refused = 0;
         model.send(5_000);
         assert_eq!(model.refused, 0, "a later burst is served");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_window_outlasts_the_clients_that_have_caused_it() {
+        let mut model = Model::default();
+        model.run(200, 10).await;
+        advance(DRAINED_AFTER / 2).await;
+        model.open.clear();
+        advance(DRAINED_AFTER).await;
+        model.send(100);
+        assert_eq!(model.open.len(), MIN_WINDOW);
     }
 
     #[tokio::test(start_paused = true)]

@@ -35,6 +35,8 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct ClientCommit {
     pub(super) what: Commit,
     pub(super) reply: SessionReply<Committed>,
+    /// Whether it waits for the outcome of the response in flight. The session sets this when it queues it.
+    pub(super) needs_positions: bool,
     attempts: CommitAttempts,
 }
 
@@ -44,6 +46,7 @@ impl ClientCommit {
         Self {
             what,
             reply,
+            needs_positions: false,
             attempts: CommitAttempts::default(),
         }
     }
@@ -58,6 +61,18 @@ impl ClientCommit {
 }
 
 impl SessionActor {
+    /// Returns whether the positions decide what is committed.
+    pub(super) fn depends_on_positions(&self, what: &Commit) -> bool {
+        match what {
+            Commit::Delivered => true,
+            Commit::Offsets(offsets) | Commit::Held(offsets) | Commit::Incremented(offsets) => {
+                let mut topics = offsets.topics().keys();
+                topics.any(|topic| self.member.knows_former_topic(topic))
+            }
+            Commit::Operator(_) | Commit::Cursor(_) | Commit::CursorUpTo(..) => false,
+        }
+    }
+
     /// Commits offsets for the client, and retries until the deadline if the group rebalances.
     pub(super) fn commit(&mut self, mut commit: ClientCommit) -> Option<OpFuture> {
         let (offsets, not_assigned) = match self.offsets_to_commit(&commit.what) {
@@ -185,7 +200,12 @@ impl SessionActor {
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
             Commit::Offsets(offsets) => Ok(self.split_committable(offsets)),
             Commit::Held(offsets) => {
-                let (held, _) = split_assigned(&self.member.state, offsets);
+                let (mut held, _) = split_assigned(&self.member.state, offsets);
+                // kafka-bridge-client sends the last offset of every partition each time, so all its commits
+                // would fail while a partition of a recreated topic is empty.
+                held.retain(|at, offset| {
+                    !(self.may_be_stale(at, *offset) && self.is_beyond_log(at, *offset))
+                });
                 Ok(self.split_committable(&self.without_skipped(held)))
             }
             Commit::Incremented(offsets) => {
@@ -210,6 +230,12 @@ impl SessionActor {
                 Ok((valid, Partitions::new()))
             }
         }
+    }
+
+    fn is_beyond_log(&self, at: &TopicPartition, offset: Offset) -> bool {
+        let connection = self.member.connection.as_ref();
+        let end = connection.and_then(|connection| connection.consumer.cached_end(at));
+        end.is_some_and(|end| offset > end)
     }
 
     /// Removes the offsets that an operator has moved the group past.
@@ -237,7 +263,7 @@ impl SessionActor {
 
     /// Returns whether a plain offset may be from before a change that the client does not know of: an
     /// operator's seek, or a recreated topic. Nobody knows where a deleted topic has ended, so any
-    /// offset that reading has not reached may be one of its.
+    /// offset ahead of the position may belong to it.
     fn may_be_stale(&self, at: &TopicPartition, offset: Offset) -> bool {
         let state = &self.member.state;
         if !state.has_reached(at, offset) && self.member.knows_former_topic(&at.topic) {

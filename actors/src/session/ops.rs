@@ -86,11 +86,10 @@ impl QueuedRequest for ClientOp {
             Self::Assign(..) => RequestPrecondition::None,
             // A client that has the response may send a request on another connection before the
             // acknowledgement arrives.
-            Self::Positions(..)
-            | Self::Commit(ClientCommit {
-                what: Commit::Delivered,
-                ..
-            }) => RequestPrecondition::AssignedAndDelivered,
+            Self::Positions(..) => RequestPrecondition::AssignedAndDelivered,
+            Self::Commit(commit) if commit.needs_positions => {
+                RequestPrecondition::AssignedAndDelivered
+            }
             Self::Commit(_) | Self::Transaction(..) | Self::Seek(..) | Self::AutoCommit => {
                 RequestPrecondition::Assigned
             }
@@ -235,7 +234,10 @@ impl SessionActor {
     }
 
     /// Queues a client op, unless it needs a broker and none can be reached.
-    pub(super) fn enqueue_client_op(&mut self, op: ClientOp, ctx: &mut Context<Self>) {
+    pub(super) fn enqueue_client_op(&mut self, mut op: ClientOp, ctx: &mut Context<Self>) {
+        if let ClientOp::Commit(commit) = &mut op {
+            commit.needs_positions = self.depends_on_positions(&commit.what);
+        }
         if op.needs_broker()
             && let Err(error) = self.env.kafka.accounts.breaker().check()
         {

@@ -173,7 +173,7 @@ async fn a_node_whose_registry_lags_names_the_topics_of_a_new_session() {
         client.consume(&id, json!({"timeout_ms": 0})).await.status() == Some(200)
     });
     let healing = async {
-        // The poll is sent before this request.
+        // The poll has this round trip, and the leader's reconnection, to arrive before the session.
         client.call(Method::GET, "/livez", ()).await.response();
         cluster.network().heal();
     };

@@ -134,6 +134,29 @@ async fn a_commit_fails_if_a_move_refuses_an_offset_unless_that_is_below_the_tar
 }
 
 #[tokio::test]
+async fn an_old_offset_for_an_empty_partition_of_a_recreated_topic_fails_no_commit() {
+    let topic = TestTopic::create(2).await;
+    topic.write(1, 3).await;
+    let instance = Instance::create(topic.client(), json!({"auto.commit.enable": false})).await;
+    instance.subscribe(&[topic.name()]).await;
+    instance.read(3).await;
+    topic.recreate(2).await;
+    topic.write(0, 3).await;
+
+    let last = |partition: i32| json!({"topic": topic.name(), "partition": partition, "offset": 2});
+    eventually(DEADLINE, "only the new offset is committed", async || {
+        instance.get("/records").await.response();
+        let body = json!({"offsets": [last(0), last(1)]});
+        let status = instance.post("/offsets", body).await.status();
+        let committed = topic.kafka().committed(&instance.group, topic.name());
+        let committed: Vec<i64> = committed.await.unwrap().into_values().collect();
+        let is_done = status == Some(200) && committed == [3, 0];
+        is_done.then_some(()).ok_or((status, committed))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
     let topic = TestTopic::create(1).await;
     topic

@@ -4,7 +4,9 @@ use sluice_actors::{Commit, GroupMembershipOperation, ResumeFrom, Seek, SessionE
 use sluice_kafka::{Error, SeekTarget};
 use sluice_types::OffsetReset;
 
-use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll_after, poll_records};
+use super::fixture::{
+    MoveFixture, deadline, offset, offsets_from, poll_after, poll_records, poll_request,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
@@ -85,7 +87,17 @@ async fn a_late_commit_for_the_old_topic_skips_nothing_under_any_owner() {
 
         let late = fixture.offsets([(0, 5)]);
         let refusal = Error::NotAssigned(late.partitions());
-        let result = session.commit(Commit::Offsets(late), deadline()).await;
+        // A response with that offset is on its way, and gets lost.
+        let request = poll_request(8, deadline().remaining() / 2, None);
+        let response = session.poll(request, deadline()).await.unwrap();
+        let committing = session.commit(Commit::Offsets(late), deadline());
+        let losing = async {
+            // The session has taken the commit from its mailbox when it responds to this one.
+            let nothing = Commit::Offsets(fixture.offsets([]));
+            session.commit(nothing, deadline()).await.unwrap();
+            drop(response);
+        };
+        let (result, ()) = futures::join!(committing, losing);
         assert_eq!(result, Err(SessionError::Kafka(refusal)));
         assert!(session.close(remain, deadline()).await);
     }

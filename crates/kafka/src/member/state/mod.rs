@@ -378,15 +378,15 @@ impl SubscriptionState {
         };
         self.partition_state(at).is_some_and(|partition| {
             let is_past = partition.read_start > log_end;
-            self.is_before_seek(at, start, offset) || !(is_past || self.has_reached(at, offset))
+            let is_reached = !partition.start_uncommitted && offset <= partition.returned_position;
+            self.is_before_seek(at, start, offset) || !(is_past || is_reached)
         })
     }
 
-    /// Returns whether reading has reached `offset`, so that a commit of it skips no record.
+    /// Returns whether the position has reached `offset`, so that a commit of it skips no record.
     pub fn has_reached(&self, at: &TopicPartition, offset: Offset) -> bool {
-        self.partition_state(at).is_some_and(|partition| {
-            !partition.start_uncommitted && offset <= partition.returned_position
-        })
+        self.partition_state(at)
+            .is_some_and(|partition| !partition.start_uncommitted && offset <= partition.position)
     }
 
     /// Returns whether `start` is an operator's seek that has moved the group past `offset`.

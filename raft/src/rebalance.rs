@@ -31,9 +31,10 @@ const MAX_REQUEST_WAIT: Duration = Duration::from_secs(30);
 /// [`RebalancePolicy::move_timeout`].
 const RETRY_DELAY_FACTOR: u32 = 10;
 
-/// Sessions arrive in a burst if their number grows by more than this within [`BURST_TIME`]. A burst
-/// has ended when that has not happened for as long.
+/// Sessions arrive in a burst if their number grows by more than both of these within [`BURST_TIME`],
+/// which steady growth cannot keep doing. A burst has ended when that has not happened for as long.
 const BURST_SESSIONS: usize = 5;
+const BURST_PERCENT: usize = 5;
 const BURST_TIME: Duration = Duration::from_secs(5);
 
 /// The number of sessions in the cluster at some time.
@@ -181,7 +182,8 @@ impl RebalancePlanner {
     fn pause_during_burst(&mut self, sessions: usize, now: BootInstant) {
         let count = SessionCount { sessions, at: now };
         let last = self.last_count.get_or_insert(count);
-        let is_burst = sessions > last.sessions + BURST_SESSIONS;
+        let ordinary_growth = BURST_SESSIONS.max(last.sessions * BURST_PERCENT / 100);
+        let is_burst = sessions > last.sessions + ordinary_growth;
         if is_burst {
             self.paused_until = self.paused_until.max(now + BURST_TIME);
         }

@@ -193,12 +193,12 @@ fn a_burst_of_new_sessions_pauses_rebalancing_but_slow_growth_does_not() {
     };
     cluster.step();
     for _ in 0..20 {
-        create(&mut cluster, 10);
+        create(&mut cluster, 30);
         cluster.steps(4 * 3);
         assert_eq!(cluster.requested_moves(), []);
     }
     for _ in 0..20 {
-        create(&mut cluster, 1);
+        create(&mut cluster, 10);
         cluster.steps(4 * 3);
         assert_eq!(cluster.requested_moves().len(), 5);
     }

@@ -51,7 +51,7 @@ async fn requests_wait_for_the_coordinator_until_their_deadline() {
 }
 
 #[tokio::test]
-async fn the_creation_of_a_queue_continues_after_its_client_has_left() {
+async fn a_retry_completes_the_creation_of_a_queue_without_repeating_its_steps() {
     let (topic, proxy) = topic_behind_proxy().await;
     let node = TestNode::builder().bootstrap(&proxy.bootstrap());
     let node = node.start().await;
@@ -62,12 +62,15 @@ async fn the_creation_of_a_queue_continues_after_its_client_has_left() {
         response = queue.configure(json!({})) => panic!("{response:?}"),
         () = held.wait_until_held() => {}
     }
+    // The check of the group has passed, and would fail from now on.
+    delay_coordinator(&proxy, usize::MAX);
     held.deliver().await;
 
-    eventually(DEADLINE, "the queue exists", async || {
-        queue.describe().await.status() == Some(200)
-    })
-    .await;
+    queue
+        .describe()
+        .await
+        .expect_problem(404, "queue_not_found");
+    queue.configure(json!({})).await.expect(200);
 }
 
 #[tokio::test]

@@ -19,8 +19,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::definition::{CreationPermits, RunningDeletions};
+use super::definition::RunningDeletions;
 use super::owning::{Owned, QueueGauges};
+use super::preparation::Preparations;
 use super::{Error, LocateError, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
 use crate::operations::AckOnDelivery;
@@ -52,7 +53,7 @@ pub(super) struct Inner {
     response_budgets: [ResponseBudget; 2],
     /// The runtime on which the queues run.
     pub runtime: Handle,
-    pub creations: CreationPermits,
+    pub preparations: Preparations,
     pub deletions: Mutex<RunningDeletions>,
     /// When Kafka has last confirmed that a user may work on a queue with this revision.
     pub authorized: Mutex<HashMap<(KafkaUserName, QueueName, QueueRevision), Instant>>,
@@ -113,7 +114,7 @@ impl ClusterQueues {
             waiting: Budget::count(config.limits.queue_receives as u64),
             response_budgets: [response_budget.clone(), response_budget.half().half()],
             runtime: Handle::current(),
-            creations: CreationPermits::default(),
+            preparations: Preparations::default(),
             deletions: Mutex::default(),
             authorized: Mutex::default(),
         })))

@@ -8,13 +8,14 @@ use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
 use sluice_queues::QueueChange;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
-use sluice_runtime::{Deadline, Permits};
-use sluice_types::{PrincipalName, QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
+use sluice_runtime::Deadline;
+use sluice_types::{QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 use tracing::Instrument;
 
 use super::cluster_queues::{ClusterQueues, KnownQueue};
+use super::preparation::{NewQueue, Preparation};
 use super::{Error, QueueAccess};
 
 /// What a change of a queue does if its delivery log is missing or belongs to another cluster.
@@ -42,7 +43,7 @@ impl QueueTemplate {
     }
 }
 
-/// How long this node tries to create a queue or to delete a delivery log.
+/// How long this node tries to delete a delivery log.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time between two attempts while Kafka is unavailable.
@@ -51,42 +52,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The deletions that this node completes in the background: one task for each deleted queue.
 pub(super) type RunningDeletions = HashMap<(QueueName, QueueRevision), JoinHandle<()>>;
 
-/// How many queues a node creates at a time, in all and for one principal.
-const MAX_CREATIONS: usize = 64;
-const MAX_CREATIONS_OF_PRINCIPAL: usize = MAX_CREATIONS / 4;
-
-/// The limits on the tasks that create queues, which can outlast their requests.
-pub(super) struct CreationPermits {
-    by_name: Permits<QueueName>,
-    by_principal: Permits,
-}
-
-impl Default for CreationPermits {
-    fn default() -> Self {
-        Self {
-            by_name: Permits::per_key(1),
-            by_principal: Permits::new(MAX_CREATIONS, MAX_CREATIONS_OF_PRINCIPAL),
-        }
-    }
-}
-
-/// One attempt to create or change a queue, whose rights have been checked.
-struct PutAttempt {
-    name: QueueName,
-    /// The attempt has no effect on the registry if this has changed.
-    entry: QueueEntry,
-    spec: Arc<QueueSpec>,
-    mode: PutMode,
-    principal: Option<PrincipalName>,
-}
-
 /// The time limits of a step in Kafka.
 #[derive(Clone, Copy)]
-struct StepDeadlines {
+pub(super) struct StepDeadlines {
     /// Until when it is repeated after a failure.
-    retries: Deadline,
+    pub retries: Deadline,
     /// When it is cancelled.
-    end: Deadline,
+    pub end: Deadline,
 }
 
 impl From<Deadline> for StepDeadlines {
@@ -130,9 +102,11 @@ impl ClusterQueues {
             self.authorize_configuration(name, &spec, caller, deadline)
                 .await?;
             let entry = self.0.registry.queue(name);
+            let queue = NewQueue::new(name, entry.revision, &spec);
             let spec = match entry.status {
                 QueueStatus::Active(_) => continue,
                 QueueStatus::Deleting(_) => spec,
+                QueueStatus::Missing if self.0.preparations.is_complete(&queue) => spec,
                 QueueStatus::Missing => self
                     .stored_spec(name, caller, deadline)
                     .await?
@@ -222,95 +196,42 @@ impl ClusterQueues {
     ) -> Result<Option<QueueRevision>, Error> {
         let registry = &self.0.registry;
         let principal = caller.sharing_principal();
-        let attempt = PutAttempt {
-            name: name.clone(),
-            entry: entry.clone(),
-            spec: Arc::clone(spec),
-            mode,
-            principal: principal.cloned(),
-        };
-        match entry.status {
+        match &entry.status {
             // The registry decides, but only after the topics of the queue are created.
             QueueStatus::Missing if !registry.has_capacity_for_queue(principal) => {
-                Err(Error::TooManyQueues)
+                return Err(Error::TooManyQueues);
             }
-            QueueStatus::Missing => self.create(attempt, deadline).await,
-            QueueStatus::Active(_) => self.apply(&attempt, deadline.into()).await,
             QueueStatus::Deleting(_) => {
                 self.complete_deletion(name, entry.revision, deadline)
                     .await?;
-                Ok(None)
+                return Ok(None);
             }
+            QueueStatus::Missing | QueueStatus::Active(_) => {}
         }
-    }
-
-    /// Creates a queue in a task that continues after the deadline. That takes more than ten requests
-    /// to Kafka, so while Kafka is slow, clients that each started again would never finish.
-    async fn create(
-        &self,
-        attempt: PutAttempt,
-        deadline: Deadline,
-    ) -> Result<Option<QueueRevision>, Error> {
-        let creations = &self.0.creations;
-        let acquiring = async {
-            let of_name = creations.by_name.acquire(Some(&attempt.name)).await;
-            let principal = attempt.principal.as_ref();
-            let of_principal = creations.by_principal.acquire(principal).await;
-            [of_name, of_principal]
-        };
-        let acquired = timeout_at(deadline.instant(), acquiring).await;
-        let permits = acquired.map_err(|_| KafkaError::KafkaTimeout)?;
-        if self.0.registry.queue(&attempt.name).revision != attempt.entry.revision {
-            return Ok(None);
-        }
-        let this = self.clone();
-        let deadlines = StepDeadlines {
-            retries: deadline,
-            end: Deadline::after(COMPLETION_TIMEOUT),
-        };
-        let creating = async move {
-            let _permits = permits;
-            this.apply(&attempt, deadlines).await
-        };
-        let task = self.0.runtime.spawn(creating.in_current_span());
-        let joined = timeout_at(deadline.instant(), task).await;
-        joined.map_err(|_| Error::OutcomeUnknown)??
-    }
-
-    /// Prepares Kafka for a new or changed queue, and stores it in the registry.
-    async fn apply(
-        &self,
-        attempt: &PutAttempt,
-        deadlines: StepDeadlines,
-    ) -> Result<Option<QueueRevision>, Error> {
-        let PutAttempt {
-            name,
-            entry,
-            spec,
-            mode,
-            principal,
-        } = attempt;
-        let registry = &self.0.registry;
         let storage = self.storage(name);
         let cluster = self.cluster();
         let change = QueueChange {
             spec,
             cluster: &cluster,
             is_new: entry.status == QueueStatus::Missing,
-            is_recovery: *mode == PutMode::Recover,
+            is_recovery: mode == PutMode::Recover,
         };
-        self.with_retries(deadlines, || storage.prepare(&change))
-            .await?;
-        let set_up_log = || storage.set_up_log(spec, &cluster);
-        // So a queue in the registry that has no log must have lost it.
-        if change.is_new {
-            self.with_retries(deadlines, set_up_log).await?;
+        // A recovery can take a log from another cluster, which must not outlast its request.
+        let preparation = if change.is_new && !change.is_recovery {
+            let queue = NewQueue::new(name, entry.revision, spec);
+            self.prepare_new(queue, principal, deadline).await?
+        } else {
+            self.prepare(name, entry.revision, &change, deadline.into())
+                .await?
+        };
+        if preparation == Preparation::Outdated {
+            return Ok(None);
         }
         let command = Command::PutQueue {
             name: name.clone(),
             revision: entry.revision,
             spec: Arc::clone(spec),
-            principal: principal.clone(),
+            principal: principal.cloned(),
         };
         let revision = match registry.propose(command).await? {
             CommandOutcome::QueueChanged(entry) => entry.revision,
@@ -321,10 +242,11 @@ impl ClusterQueues {
                 return Err(KafkaError::Internal(cause).into());
             }
         };
+        let set_up_log = || storage.set_up_log(spec, &cluster);
         // Only now, or the owner could fill an empty log from the previous start.
         if change.is_recovery
             && !change.is_new
-            && let Err(error) = self.with_retries(deadlines, set_up_log).await
+            && let Err(error) = self.with_retries(deadline.into(), set_up_log).await
         {
             tracing::warn!(%error, queue = %name, "a queue is changed, but not recovered");
             return Err(Error::OutcomeUnknown);
@@ -333,7 +255,7 @@ impl ClusterQueues {
     }
 
     /// Repeats an idempotent operation while Kafka is slow, for example because a coordinator loads.
-    async fn with_retries<T, F>(
+    pub(super) async fn with_retries<T, F>(
         &self,
         deadlines: StepDeadlines,
         operation: impl Fn() -> F,

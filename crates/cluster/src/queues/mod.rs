@@ -17,6 +17,7 @@ mod definition;
 mod error;
 mod owner_change;
 mod owning;
+mod preparation;
 mod rights;
 mod running;
 

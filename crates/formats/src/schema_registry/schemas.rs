@@ -58,7 +58,7 @@ pub struct RegisteredSchema {
     /// An error is kept too, so that a schema is parsed only once.
     pub(crate) schema: Result<Box<dyn Schema>, String>,
     /// `None` if no worker needs it.
-    pub(crate) source: Option<Source>,
+    pub(crate) source: Option<Arc<Source>>,
     /// The hash of the text and the references, as the schema registry has returned them for the
     /// id.
     pub(crate) fingerprint: u64,
@@ -158,7 +158,7 @@ struct CachedSchemaRegistryInner {
     client: SchemaRegistryClient,
     by_id: SchemaCache,
     loads: Permits,
-    workers: Workers,
+    workers: Arc<Workers>,
     loading: SharedTasks<SchemaId, Outcome<Arc<RegisteredSchema>>>,
     registering: SharedTasks<u64, Outcome<SchemaId>>,
     /// The hasher for fingerprints. Its key is random, so clients cannot find two texts with the
@@ -251,7 +251,7 @@ impl CachedSchemaRegistry {
             client: SchemaRegistryClient::new(config, metrics)?,
             by_id: SchemaCache::new(usize::try_from(schema_bytes).unwrap_or(usize::MAX)),
             loads: Permits::new(loads, (loads / 4).max(1)),
-            workers: Workers::new(config.workers.clone(), Handle::current()),
+            workers: Arc::new(Workers::new(config.workers.clone(), Handle::current())),
             loading: SharedTasks::new(),
             registering: SharedTasks::new(),
             hasher: RandomState::new(),
@@ -651,7 +651,9 @@ impl CachedSchemaRegistry {
                 guid,
                 schema_type,
                 schema,
-                source: source.filter(|it| it.kept_bytes() > 0),
+                source: source
+                    .filter(|source| source.kept_bytes() > 0)
+                    .map(Arc::new),
                 fingerprint,
                 used_at: Mutex::new(Instant::now()),
             };
@@ -707,7 +709,7 @@ impl CachedSchemaRegistry {
     }
 
     /// Waits until this principal may use a worker for the source with this key.
-    pub(crate) async fn acquire_worker(&self, source_key: u64) -> WorkerPermit<'_> {
+    pub(crate) async fn acquire_worker(&self, source_key: u64) -> WorkerPermit {
         self.inner
             .workers
             .acquire_worker(self.principal.as_ref(), source_key)
@@ -719,7 +721,7 @@ impl CachedSchemaRegistry {
         &self,
         source: &Source,
         abandoned: impl Future<Output = ()>,
-    ) -> Outcome<WorkerPermit<'_>> {
+    ) -> Outcome<WorkerPermit> {
         tokio::select! {
             biased;
             () = abandoned => Err(Failure::Own(TOO_LATE)),
@@ -741,7 +743,7 @@ impl CachedSchemaRegistryInner {
     /// name, or why it has no default type.
     async fn try_compile(
         &self,
-        permit: &WorkerPermit<'_>,
+        permit: &WorkerPermit,
         source: &Source,
     ) -> Result<(usize, Result<Option<String>, String>), SchemaError> {
         let compiled = permit.compile(source).await.map_err(|error| match error {

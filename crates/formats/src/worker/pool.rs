@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -99,10 +100,11 @@ pub(crate) struct Workers {
     runtime: Handle,
 }
 
-/// The right to use a worker. If it is dropped during work, the worker is killed.
-pub(crate) struct WorkerPermit<'w> {
-    workers: &'w Workers,
-    _permits: [Permit; 2],
+/// The right to use a worker. Clones share it. If work is dropped, its worker is killed.
+#[derive(Clone)]
+pub(crate) struct WorkerPermit {
+    workers: Arc<Workers>,
+    _permits: Arc<[Permit; 2]>,
 }
 
 struct Worker {
@@ -130,10 +132,10 @@ impl Workers {
     }
 
     pub(crate) async fn acquire_worker(
-        &self,
+        self: &Arc<Self>,
         principal: Option<&PrincipalName>,
         source_key: u64,
-    ) -> WorkerPermit<'_> {
+    ) -> WorkerPermit {
         let schema_use = SchemaUse {
             principal: principal.cloned(),
             source_key,
@@ -141,8 +143,8 @@ impl Workers {
         let of_schema = self.schema_permits.acquire(Some(&schema_use)).await;
         let of_principal = self.permits.acquire(principal).await;
         WorkerPermit {
-            workers: self,
-            _permits: [of_schema, of_principal],
+            workers: Arc::clone(self),
+            _permits: Arc::new([of_schema, of_principal]),
         }
     }
 
@@ -177,7 +179,7 @@ impl Workers {
     }
 }
 
-impl WorkerPermit<'_> {
+impl WorkerPermit {
     /// Compiles a schema. While the permit is held, the node has the memory to do the same.
     pub(crate) async fn compile(&self, source: &Source) -> Result<Compiled, WorkerError> {
         let (worker, compiled) = self.worker_with(source, true).await?;
@@ -192,10 +194,11 @@ impl WorkerPermit<'_> {
     /// Encodes the first of these JSON texts, at least one. Returns the result and the data of each.
     pub(crate) async fn encode(
         &self,
-        source: &Source,
+        source: &Arc<Source>,
         encoding: &Encoding,
         texts: &[&[u8]],
     ) -> Result<Vec<(Result<(), SchemaMismatch>, Bytes)>, WorkerError> {
+        self.prepare_worker(source).await?;
         let mut is_first = true;
         loop {
             let (mut worker, _) = self.worker_with(source, is_first).await?;
@@ -214,6 +217,23 @@ impl WorkerPermit<'_> {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Compiles a schema unless an idle worker has it. That continues if the future is dropped, or a
+    /// client with a short timeout would start it again and again.
+    async fn prepare_worker(&self, source: &Arc<Source>) -> Result<(), WorkerError> {
+        let has_schema = |worker: &Worker| worker.schemas.contains_key(&source.key);
+        if self.workers.idle.lock().iter().any(has_schema) {
+            return Ok(());
+        }
+        let permit = self.clone();
+        let source = Arc::clone(source);
+        let compiling = self.workers.runtime.spawn(async move {
+            let (worker, _) = permit.worker_with(&source, true).await?;
+            permit.workers.idle.lock().push(worker);
+            Ok(())
+        });
+        compiling.await.map_err(failed)?
     }
 
     /// Returns a worker that has compiled the schema. Only a new worker can show that it is too large.
@@ -326,19 +346,18 @@ fn failed(reason: impl std::fmt::Display) -> WorkerError {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use futures::future::join_all;
 
     use super::*;
     use crate::tests::WORKERS;
 
-    fn one_worker() -> Workers {
-        Workers::new(
-            WorkerConfig {
-                count: 1,
-                ..WORKERS
-            },
-            Handle::current(),
-        )
+    fn one_worker() -> Arc<Workers> {
+        let config = WorkerConfig {
+            count: 1,
+            ..WORKERS
+        };
+        Arc::new(Workers::new(config, Handle::current()))
     }
 
     #[tokio::test]
@@ -355,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_schema_needs_no_worker_when_it_is_sent_again() {
+    async fn a_refusal_is_remembered_although_its_client_has_left() {
         let workers = one_worker();
         let invalid = || Source {
             key: 1,
@@ -363,11 +382,14 @@ mod tests {
             documents: vec![Document::default()],
         };
         let permit = workers.acquire_worker(None, 1).await;
-        let refusal = permit.compile(&invalid()).await.err();
-        assert!(matches!(refusal, Some(WorkerError::Refused(_))));
+        let abandoned = permit.prepare_worker(&Arc::new(invalid())).now_or_never();
+        assert_eq!(abandoned, None);
+        drop(permit);
+        let permit = workers.acquire_worker(None, 1).await;
         workers.idle.lock().clear();
 
-        assert_eq!(permit.compile(&invalid()).await.err(), refusal);
+        let refusal = permit.compile(&invalid()).await.err();
+        assert!(matches!(refusal, Some(WorkerError::Refused(_))));
         assert!(workers.idle.lock().is_empty());
     }
 }

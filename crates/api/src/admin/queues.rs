@@ -55,7 +55,10 @@ fn example() -> Value {
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
-    let deadline = request.times().work_deadline.instant();
+    let deadline = request
+        .times()
+        .step_deadline(RequestStep::AskNodesBriefly)
+        .instant();
     let (pushers, own, (mut responses, mut silent_nodes), (rates, _)) = futures::join!(
         ask_pushers(request, None, RequestStep::AskNodesBriefly),
         state.queues.ask_this_node(StatusQuery(None), deadline),

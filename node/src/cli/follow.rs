@@ -131,12 +131,12 @@ struct Record<'a> {
     offset: i64,
     timestamp: i64,
     #[serde(borrow)]
-    key: Option<&'a RawValue>,
+    key: &'a RawValue,
     #[serde(borrow)]
-    value: Option<&'a RawValue>,
+    value: &'a RawValue,
     value_encoding: Option<String>,
     #[serde(borrow)]
-    headers: Option<&'a RawValue>,
+    headers: &'a RawValue,
 }
 
 /// Formats a record for people.
@@ -144,27 +144,28 @@ fn record_text(record: &Record<'_>, format: Option<&str>) -> String {
     let Record {
         partition, offset, ..
     } = record;
-    let key = record.key.map_or("null", RawValue::get);
+    let key = record.key.get();
     let value = value_text(record, format);
     let encoding = match &record.value_encoding {
         Some(encoding) => format!(" ({encoding})"),
         None => String::new(),
     };
-    let headers = match record.headers.map(RawValue::get) {
-        None | Some("{}") => "",
-        Some(headers) => headers,
+    let headers = match record.headers.get() {
+        "{}" => "",
+        headers => headers,
     };
     printable(format!("{partition}/{offset}  {key}  {value}{encoding}  {headers}").trim())
 }
 
 /// Formats the value of a record for people. Without a chosen format, a text that is JSON has no quotes.
 fn value_text(record: &Record<'_>, format: Option<&str>) -> String {
-    let Some(value) = record.value.map(RawValue::get) else {
+    let value = record.value.get();
+    if value == "null" {
         return match format {
             None | Some("string" | "binary") => "(tombstone)".to_owned(),
             Some(_) => "(tombstone or null)".to_owned(),
         };
-    };
+    }
     if format.is_none()
         && record.value_encoding.is_none()
         && let Ok(text) = serde_json::from_str::<String>(value)

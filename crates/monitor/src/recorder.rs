@@ -94,7 +94,7 @@ impl Recorder {
             .then(|| "No partitions are assigned.".to_owned());
         let parts = [
             list("Was assigned", now, before),
-            list("Gave up", before, now),
+            list("Lost", before, now),
             empty,
         ];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");

@@ -66,7 +66,7 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_commit_for_the_old_topic_skips_nothing_under_any_owner() {
-    let mut fixture = MoveFixture::start(1).await;
+    let fixture = MoveFixture::start(1).await;
     let node = fixture.start_node();
     fixture.record_partition_counts(&node).await;
     fixture.fill(5).await;

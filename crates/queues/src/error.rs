@@ -30,8 +30,8 @@ pub enum Error {
     #[error("{0}")]
     ForeignConsumers(ForeignConsumers),
     /// A handover could repeat jobs that a consumer has processed.
-    #[error("{0}")]
-    GroupAhead(GroupAhead),
+    #[error("another client has committed past jobs that have not ended in the queue")]
+    GroupAhead(Vec<GroupAhead>),
     /// The dead-letter topic is compacted. Kafka would delete dead letters with the same key, and
     /// refuse those without a key.
     #[error("the dead-letter topic {0} is compacted")]

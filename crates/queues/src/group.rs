@@ -3,8 +3,7 @@
 //! Such a consumer processes the same records as the workers, and Kafka cannot keep it out. If it is a
 //! member, Kafka refuses the queue's commits. If it has fixed partitions, only its own commits show it, so
 //! the queue reads the group's offsets before it overwrites them. A foreign offset is the only evidence of
-//! what the consumer has processed. The queue never lowers it, and leaves it until all jobs before it have
-//! ended.
+//! what the consumer has processed. The queue never lowers it, and logs it for a later handover.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,14 +16,13 @@ use sluice_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::Error;
-use crate::engine::Engine;
 use crate::shared::Inner;
 use crate::storage::GroupCommit;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 /// Kafka's tools can overwrite the offsets, and Kafka deletes them some days after their last commit.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(30);
-/// For how long the status shows a foreign commit that has passed no unfinished job.
+/// For how long the status shows a foreign commit that the queue has reached.
 const COMMIT_SHOWN: Duration = Duration::from_secs(600);
 /// For how long a foreign commit prevents a handover. Its consumer would overwrite the offsets.
 const COMMIT_PREVENTS_HANDOVER: Duration = Duration::from_secs(60);
@@ -46,7 +44,7 @@ pub struct ForeignCommit {
     pub offset: Offset,
 }
 
-/// A foreign commit that has passed jobs which are unfinished in the queue.
+/// A foreign commit that has passed jobs which are unfinished or dead in the queue.
 ///
 /// Only an operator can tell which of them are done. A consumer skips the delayed and retrying jobs that the
 /// queue's own commit has passed, and a tool skips all.
@@ -54,19 +52,24 @@ pub struct ForeignCommit {
 pub struct GroupAhead {
     pub commit: ForeignCommit,
     /// The offset of the first of these jobs.
-    pub first_unfinished: Offset,
-    /// The queue's last commit in that partition, if this owner has seen it.
+    pub first_open: Offset,
+    /// The queue's last commit before it, if that is known.
     pub own_commit: Option<Offset>,
 }
 
 impl fmt::Display for GroupAhead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ForeignCommit { at, offset } = &self.commit;
+        let first = self.first_open;
         write!(
             f,
-            "another client has committed the offset {offset} for {at}, but the queue has unfinished messages before it, beginning with {}/{}/{}",
-            at.topic, at.partition, self.first_unfinished
-        )
+            "{}/{}/{first} (committed: {offset}",
+            at.topic, at.partition
+        )?;
+        if let Some(own) = self.own_commit {
+            write!(f, ", the queue's previous commit: {own}")?;
+        }
+        write!(f, ")")
     }
 }
 
@@ -102,20 +105,14 @@ struct NoticedCommit {
 pub(crate) struct ForeignActivity {
     members: Option<ForeignConsumers>,
     last_commit: Option<NoticedCommit>,
-    /// As of the last read of the group.
-    ahead: PartitionMap<GroupAhead>,
+    /// A commit that the queue's progress has yet to reach.
+    ahead: Option<ForeignCommit>,
 }
 
 impl ForeignActivity {
     pub(crate) fn for_status(&self) -> Option<ForeignConsumers> {
-        self.within(COMMIT_SHOWN).or_else(|| {
-            let ahead = self.first_ahead()?;
-            Some(ForeignConsumers::Commit(ahead.commit.clone()))
-        })
-    }
-
-    fn first_ahead(&self) -> Option<&GroupAhead> {
-        self.ahead.iter().map(|(_, ahead)| ahead).next()
+        let ahead = self.ahead.clone().map(ForeignConsumers::Commit);
+        self.within(COMMIT_SHOWN).or(ahead)
     }
 
     fn within(&self, time: Duration) -> Option<ForeignConsumers> {
@@ -131,87 +128,53 @@ impl ForeignActivity {
 pub(crate) struct Group {
     /// What this owner has last read or committed in each partition.
     known: PartitionMap<GroupCommit>,
-    /// The queue's commits that foreign ones have replaced.
-    replaced: Offsets,
 }
 
 impl Group {
-    /// Reads the offsets, and notes a foreign commit. Returns whether any of them was unexpected.
-    async fn read(&mut self, queue: &Inner, partitions: Partitions) -> Result<bool, Error> {
+    /// Reads the offsets, and logs the foreign ones.
+    async fn read(&mut self, queue: &Inner, partitions: Partitions) -> Result<(), Error> {
         let found = queue.parts.storage.group_commits(partitions).await?;
-        let mut shared = queue.lock();
-        // Kafka deletes the offsets of a deleted topic.
-        self.known.retain(|at, _| found.contains(at));
-        let mut has_changed = false;
         for (at, &commit) in found.iter() {
-            let previous = self.known.insert(&at, commit);
-            if previous == Some(commit) {
-                continue;
-            }
-            has_changed = true;
-            if let Some(GroupCommit::OfQueue(own)) = previous {
-                self.replaced.insert(&at, own);
-            }
-            // At the first look, it may be older than the queue.
+            let previous = self.known.get(&at).copied();
             if let GroupCommit::Foreign(offset) = commit
-                && (previous.is_some() || is_after(&shared.engine.spec().start, &at, offset))
+                && previous != Some(commit)
             {
-                shared.foreign.last_commit = Some(NoticedCommit {
-                    commit: ForeignCommit { at, offset },
-                    at: Instant::now(),
-                });
+                queue.note_foreign(ForeignCommit { at, offset }, previous);
             }
         }
-        shared.foreign.ahead = self.find_ahead(&mut shared.engine);
-        Ok(has_changed)
-    }
-
-    fn foreign_offsets(&self) -> Offsets {
-        let foreign = self.known.iter().filter_map(|(at, commit)| match commit {
-            GroupCommit::Foreign(offset) => Some((at, *offset)),
-            GroupCommit::OfQueue(_) => None,
-        });
-        foreign.collect()
-    }
-
-    fn find_ahead(&self, engine: &mut Engine) -> PartitionMap<GroupAhead> {
-        let mut found = PartitionMap::new();
-        let foreign = self.foreign_offsets();
-        // Usually there are none, and the queue need not visit its messages.
-        if foreign.is_empty() {
-            return found;
+        if found != self.known {
+            // This also stops a node that has lost the queue. Its successor may have handed the group over.
+            queue.flush().await?;
         }
-        for (at, &first_unfinished) in engine.handover().first_unfinished().iter() {
-            if let Some(&offset) = foreign.get(&at)
-                && first_unfinished < offset
-            {
-                let ahead = GroupAhead {
-                    commit: ForeignCommit {
-                        at: at.clone(),
-                        offset,
-                    },
-                    first_unfinished,
-                    own_commit: self.replaced.get(&at).copied(),
-                };
-                found.insert(&at, ahead);
-            }
-        }
-        found
+        self.known = found;
+        Ok(())
     }
 
-    /// Checks that the group has no members, and no foreign commit that is recent or has passed an
-    /// unfinished job.
+    /// Checks that the group has no members, and no foreign commit that is recent or [ahead](GroupAhead).
     pub(crate) async fn require_unused(&mut self, queue: &Inner) -> Result<(), Error> {
         let partitions = queue.lock().engine.report().progress().partitions();
         self.read(queue, partitions).await?;
         queue.read_group_members().await?;
-        let foreign = &queue.lock().foreign;
-        if let Some(consumers) = foreign.within(COMMIT_PREVENTS_HANDOVER) {
+        let mut shared = queue.lock();
+        if let Some(consumers) = shared.foreign.within(COMMIT_PREVENTS_HANDOVER) {
             return Err(Error::ForeignConsumers(consumers));
         }
-        match foreign.first_ahead() {
-            Some(ahead) => Err(Error::GroupAhead(ahead.clone())),
-            None => Ok(()),
+        let ahead = shared.engine.handover().commits_ahead();
+        if ahead.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::GroupAhead(ahead))
+        }
+    }
+
+    /// Returns the foreign commit that a commit of `own` would lower.
+    fn foreign_commit_after(&self, at: &TopicPartition, own: Offset) -> Option<ForeignCommit> {
+        match self.known.get(at) {
+            Some(&GroupCommit::Foreign(offset)) if offset > own => Some(ForeignCommit {
+                at: at.clone(),
+                offset,
+            }),
+            _ => None,
         }
     }
 
@@ -240,20 +203,15 @@ impl Group {
     }
 
     async fn publish(&mut self, queue: &Inner, mut offsets: Offsets) -> Result<(), Error> {
-        if self.read(queue, offsets.partitions()).await? {
-            // This node may have lost the queue, and its successor may have handed the group over.
-            queue.flush().await?;
-        }
+        self.read(queue, offsets.partitions()).await?;
+        queue.lock().foreign.ahead = offsets
+            .iter()
+            .find_map(|(at, own)| self.foreign_commit_after(&at, *own));
         let relation = queue.lock().engine.spec().group;
         if relation == QueueGroup::HandedOver {
             return Ok(());
         }
-        let foreign = self.foreign_offsets();
-        let ahead = queue.lock().foreign.ahead.partitions();
-        offsets.retain(|at, own| {
-            let would_lower = foreign.get(at).is_some_and(|offset| *own < *offset);
-            !would_lower && !ahead.contains(at)
-        });
+        offsets.retain(|at, own| self.foreign_commit_after(at, *own).is_none());
         if offsets.is_empty() {
             return queue.read_group_members().await;
         }
@@ -269,6 +227,16 @@ fn is_after(start: &QueueStart, at: &TopicPartition, offset: Offset) -> bool {
 }
 
 impl Inner {
+    fn note_foreign(&self, commit: ForeignCommit, previous: Option<GroupCommit>) {
+        let mut shared = self.lock();
+        shared.engine.handover().note_foreign(&commit, previous);
+        // At the first look, it may be older than the queue.
+        if previous.is_some() || is_after(&shared.engine.spec().start, &commit.at, commit.offset) {
+            let at = Instant::now();
+            shared.foreign.last_commit = Some(NoticedCommit { commit, at });
+        }
+    }
+
     async fn read_group_members(&self) -> Result<(), Error> {
         let example = self.parts.storage.group_member().await?;
         self.lock().foreign.members = example

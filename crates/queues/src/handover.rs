@@ -209,7 +209,11 @@ impl Inner {
         let pattern = ReadPattern::Ranges(self.isolation_of_check());
         let storage = &self.parts.storage;
         let fetching = storage.fetch(pattern, range.at.clone(), vec![offsets], FETCH_BYTES);
-        let Fetched { records, end } = fetching.await?;
+        let Fetched { records, end } = match fetching.await {
+            // An open transaction may hold the records back. They stay unchecked.
+            Err(KafkaError::KafkaTimeout) => return Ok(None),
+            fetched => fetched?,
+        };
 
         let source = range.source;
         let now_ms = self.parts.clock.earliest().as_millis();

@@ -52,7 +52,7 @@ pub struct QueueStatus {
     pub dead_letter_error: Option<String>,
     /// The last error of the last minute with the queue's topics or its delivery log.
     pub kafka_error: Option<String>,
-    /// Set while its Kafka group has members or is [ahead](crate::GroupAhead), and for ten minutes after a
+    /// Set while its Kafka group has members or is ahead of the queue, and for ten minutes after a
     /// foreign commit.
     pub foreign_consumers: Option<ForeignConsumers>,
     /// How many messages Kafka has deleted before they could be delivered.

@@ -178,7 +178,7 @@ async fn a_handover_after_a_rollback_neither_repeats_nor_skips_a_retrying_job() 
     eventually(3 * DEADLINE, "the error says where it began", async || {
         let refused = queue.post("hand-over", json!({})).await;
         let refused = refused.expect_problem(409, "group_has_members");
-        refused.text.contains("last commit, 1,")
+        refused.text.contains("previous commit: 1)")
     })
     .await;
 

@@ -670,13 +670,10 @@ impl From<sluice_queues::Error> for Problem {
     }
 }
 
-fn explain_group_ahead(ahead: &sluice_queues::GroupAhead) -> String {
-    let start = match ahead.own_commit {
-        Some(own) => format!("at the queue's last commit, {own},"),
-        None => "at the queue's last commit,".to_owned(),
-    };
+/// It lists all partitions, because the workers can be started only when each has been dealt with.
+fn explain_group_ahead(partitions: &[sluice_queues::GroupAhead]) -> String {
+    let firsts = Vec::from_iter(partitions.iter().map(ToString::to_string)).join(", ");
     format!(
-        "The group cannot be handed over, because {ahead}. Cancel the range of offsets that a consumer has processed, and let the workers finish the rest. A consumer normally starts {start} and skips retrying and delayed messages before it. If only a tool has moved the offset, reset it to {} with that tool.",
-        ahead.first_unfinished
+        "The group cannot be handed over, because another client has committed past messages that are unfinished or dead in the queue. Cancel and discard the range of offsets that a consumer has processed, which normally begins at the queue's previous commit, and let the workers finish the rest. If only a tool has moved an offset, move it back to the first message. The first in each partition: {firsts}."
     )
 }

@@ -14,9 +14,10 @@ use sluice_types::{Offset, Offsets};
 
 use super::store::Store;
 use super::view::QueueView;
-use crate::state::{Due, Entry, Id, SourceId};
+use crate::state::{Bookkeeping, Due, Entry, ForeignProgress, Id, SourceId};
+use crate::storage::GroupCommit;
 use crate::time::QueueTime;
-use crate::{HandoverGaps, HandoverState, MessageState, PendingMessage};
+use crate::{ForeignCommit, GroupAhead, HandoverGaps, HandoverState, MessageState, PendingMessage};
 
 /// Messages that must end before a handover, described by the first of them.
 struct Gap {
@@ -71,31 +72,55 @@ impl<'a> Handover<'a> {
                 unchecked: 0,
             });
         }
-        HandoverState::Ready(by_partition(queue, offsets))
+        let by_partition = offsets.into_iter().filter_map(|(source, offset)| {
+            let at = queue.state.sources[&source].at.clone();
+            Some((at, Offset::new(offset).ok()?))
+        });
+        HandoverState::Ready(Offsets::from_iter(by_partition))
     }
 
-    /// Returns for each partition the offset before which all jobs have ended. Replays do not count, because
-    /// they are meant to repeat jobs. It visits all messages.
-    pub(crate) fn first_unfinished(&self) -> Offsets {
+    /// Stores a foreign commit. `previous` is what this owner has last seen in the group.
+    pub(crate) fn note_foreign(&mut self, commit: &ForeignCommit, previous: Option<GroupCommit>) {
+        let sources = self.store.view().sources;
+        let Some(known) = sources
+            .of_topics()
+            .find(|known| known.source.at == commit.at)
+        else {
+            return;
+        };
+        let source = known.id;
+        let offset = commit.offset;
+        let own_commit = match (previous, known.source.foreign_progress) {
+            (Some(GroupCommit::OfQueue(own)), _) => Some(own),
+            (Some(GroupCommit::Foreign(_)), Some(stored)) => stored.own_commit,
+            (None, Some(stored)) if stored.offset == offset => stored.own_commit,
+            // An earlier owner may have committed since.
+            _ => None,
+        };
+        let progress = ForeignProgress { offset, own_commit };
+        self.store
+            .note(Bookkeeping::ForeignProgress { source, progress });
+    }
+
+    /// Returns the foreign commits that have passed a job which has not ended. It visits all messages.
+    pub(crate) fn commits_ahead(&self) -> Vec<GroupAhead> {
         let queue = self.store.view();
-        let mut firsts = BTreeMap::new();
-        for known in queue.sources.of_topics() {
-            firsts.insert(known.id, known.source.first_unread());
-        }
-        let in_entries = queue.state.entries.values().map(|entry| entry.message);
-        let in_backlogs = queue
-            .state
-            .backlogs
-            .values()
-            .flat_map(|backlog| backlog.iter());
-        let in_pages = paged_entries(queue).map(|entry| entry.message);
-        for message in in_entries.chain(in_backlogs).chain(in_pages) {
-            let job = message.origin.unwrap_or(message.id);
-            if let Some(first) = firsts.get_mut(&job.source) {
-                *first = job.offset.min(*first);
+        let mut found = Vec::new();
+        for (id, first) in first_open_jobs(queue) {
+            let source = &queue.state.sources[&id];
+            if let Some(ForeignProgress { offset, own_commit }) = source.foreign_progress
+                && let Ok(first_open) = Offset::new(first)
+                && first_open < offset
+            {
+                let at = source.at.clone();
+                found.push(GroupAhead {
+                    commit: ForeignCommit { at, offset },
+                    first_open,
+                    own_commit,
+                });
             }
         }
-        by_partition(queue, firsts)
+        found
     }
 
     /// Lets the queue deliver all messages again.
@@ -104,12 +129,30 @@ impl<'a> Handover<'a> {
     }
 }
 
-fn by_partition(queue: QueueView<'_>, offsets: BTreeMap<SourceId, i64>) -> Offsets {
-    let valid = offsets.into_iter().filter_map(|(source, offset)| {
-        let at = queue.state.sources[&source].at.clone();
-        Some((at, Offset::new(offset).ok()?))
-    });
-    valid.collect()
+/// Returns for each partition the first offset that is unread, unfinished or dead. Replays do not count,
+/// because they are meant to repeat jobs.
+fn first_open_jobs(queue: QueueView<'_>) -> BTreeMap<SourceId, i64> {
+    // The ending of a job can outlast its dead letter.
+    let has_dead_letters = queue.sources.open_dead_letters() > 0;
+    let mut firsts = BTreeMap::new();
+    for known in queue.sources.of_topics() {
+        let mut first = known.source.first_unread();
+        if has_dead_letters && let Some(dead) = queue.state.endings.first_dead(known.id) {
+            first = first.min(dead);
+        }
+        firsts.insert(known.id, first);
+    }
+    let in_entries = queue.state.entries.values().map(|entry| entry.message);
+    let backlogs = queue.state.backlogs.values();
+    let in_backlogs = backlogs.flat_map(|backlog| backlog.iter());
+    let in_pages = paged_entries(queue).map(|entry| entry.message);
+    for message in in_entries.chain(in_backlogs).chain(in_pages) {
+        let job = message.origin.unwrap_or(message.id);
+        if let Some(first) = firsts.get_mut(&job.source) {
+            *first = job.offset.min(*first);
+        }
+    }
+    firsts
 }
 
 /// Returns for each partition the offset after the last message that has ended, or is about to.

@@ -38,7 +38,7 @@ async fn commit_handover(world: &World) -> HandoverState {
 
 async fn refused_handover(world: &World) -> GroupAhead {
     match world.queue().await.finish_gaps(Instant::now()).await {
-        Err(Error::GroupAhead(ahead)) => ahead,
+        Err(Error::GroupAhead(mut ahead)) if ahead.len() == 1 => ahead.remove(0),
         other => panic!("{other:?} is not the expected error"),
     }
 }
@@ -244,16 +244,17 @@ fn a_handover_after_a_rollback_does_not_repeat_the_work_of_the_consumer() {
         world.broker.commit_as_consumer(&at, offset(2));
         sleep(secs(60)).await;
         world.crash().await;
-        sleep(secs(120)).await;
+        sleep(secs(900)).await;
         world.scan().await;
+        assert!(world.status().await.foreign_consumers.is_some());
 
         let expected = GroupAhead {
             commit: ForeignCommit {
                 at,
                 offset: offset(2),
             },
-            first_unfinished: offset(0),
-            own_commit: None,
+            first_open: offset(0),
+            own_commit: Some(offset(0)),
         };
         assert_eq!(refused_handover(&world).await, expected);
 
@@ -267,7 +268,7 @@ fn a_handover_after_a_rollback_does_not_repeat_the_work_of_the_consumer() {
 }
 
 #[test]
-fn retrying_jobs_that_a_consumer_has_passed_are_an_alert_and_prevent_a_handover() {
+fn retrying_jobs_that_a_consumer_has_passed_prevent_a_handover() {
     // The larger number is mostly in pages.
     for count in [3, 3_000] {
         run(9, async {
@@ -279,24 +280,40 @@ fn retrying_jobs_that_a_consumer_has_passed_are_an_alert_and_prevent_a_handover(
             world.broker.commit_as_consumer(&at, offset(2));
             sleep(secs(120)).await;
             let ahead = refused_handover(&world).await;
-            assert_eq!(ahead.first_unfinished, offset(0));
+            assert_eq!(ahead.first_open, offset(0));
             assert_eq!(ahead.own_commit, Some(offset(count.try_into().unwrap())));
 
             world.cancel(1).await;
             world.crash().await;
-            sleep(secs(900)).await;
-            let expected = ForeignConsumers::Commit(ahead.commit);
-            assert_eq!(world.status().await.foreign_consumers, Some(expected));
-            assert_eq!(refused_handover(&world).await.first_unfinished, offset(0));
+            assert_eq!(refused_handover(&world).await, ahead);
+            let published = world.broker.take_published();
+            assert!(matches!(published.get(&at), Some(GroupCommit::OfQueue(_))));
 
             world.cancel(0).await;
             assert_eq!(
                 commit_handover(&world).await,
                 HandoverState::Ready(offsets(2))
             );
-            assert_eq!(world.status().await.foreign_consumers, None);
         });
     }
+}
+
+#[test]
+fn a_handover_says_that_a_consumer_has_passed_a_dead_job() {
+    run(11, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.produce_many(3, JOB);
+        world.finish_all(&Action::Reject(None), secs(10)).await;
+        world
+            .broker
+            .commit_as_consumer(&partition(TOPIC, 0), offset(2));
+        sleep(secs(120)).await;
+
+        let ahead = refused_handover(&world).await;
+
+        assert_eq!(ahead.first_open, offset(0));
+        assert_eq!(ahead.commit.offset, offset(2));
+    });
 }
 
 #[test]

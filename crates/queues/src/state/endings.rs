@@ -51,6 +51,10 @@ impl Endings {
         self.0.values_mut().flat_map(BTreeMap::values_mut)
     }
 
+    pub(crate) fn first_dead(&self, source: SourceId) -> Option<i64> {
+        self.0.get(&source)?.get(&Ending::Dead)?.first()
+    }
+
     pub(crate) fn cancelled_or_discarded(&self, source: SourceId) -> OffsetSet {
         let mut all = OffsetSet::default();
         for (ending, offsets) in self.0.get(&source).into_iter().flatten() {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
-use sluice_types::{Timestamp, TopicId, TopicName, TopicPartition};
+use sluice_types::{Offset, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::time::QueueTime;
 use crate::{ReplayId, ReplaySelection, ReplayedPartition};
@@ -76,6 +76,15 @@ pub(crate) struct Source {
     pub barrier: Option<i64>,
     /// The first offset whose record the partition no longer has, if another source has replaced this.
     pub replaced_from: Option<i64>,
+    pub foreign_progress: Option<ForeignProgress>,
+}
+
+/// The last commit of another client for a partition, in the queue's group.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ForeignProgress {
+    pub offset: Offset,
+    /// The queue's last commit before it, if that is known.
+    pub own_commit: Option<Offset>,
 }
 
 impl Source {
@@ -95,6 +104,7 @@ impl Source {
             skipped: OffsetSet::default(),
             barrier: None,
             replaced_from: None,
+            foreign_progress: None,
         }
     }
 
@@ -264,6 +274,10 @@ pub(crate) enum Bookkeeping {
     },
     ForgetOlderEndings,
     SchemaKeyHashed,
+    ForeignProgress {
+        source: SourceId,
+        progress: ForeignProgress,
+    },
 }
 
 impl State {
@@ -345,6 +359,11 @@ impl State {
             Bookkeeping::Finished(id) => {
                 if let Some(source) = self.sources.get_mut(&id.source) {
                     source.finished_end = id.offset + 1;
+                }
+            }
+            Bookkeeping::ForeignProgress { source, progress } => {
+                if let Some(source) = self.sources.get_mut(&source) {
+                    source.foreign_progress = Some(progress);
                 }
             }
             Bookkeeping::CopiesEnd(end) => self.copies_end = end,

@@ -40,10 +40,13 @@ impl OffsetSet {
         Self(missing)
     }
 
+    pub(super) fn first(&self) -> Option<i64> {
+        self.0.min().map(u64::cast_signed)
+    }
+
     pub(super) fn first_missing_from(&self, start: i64) -> i64 {
         let end = start + self.len().cast_signed();
-        let missing = self.missing_in(start..end);
-        missing.0.min().map_or(end, u64::cast_signed)
+        self.missing_in(start..end).first().unwrap_or(end)
     }
 
     pub(crate) fn add_all(&mut self, other: &Self) {

@@ -92,7 +92,7 @@ fn explain(result: &HandoverResult) -> String {
     if result.unfinished == 0 {
         let count = result.unchecked;
         return format!(
-            "{text} Records that it has yet to search for delayed messages: {count}. Try again when the producers write less."
+            "{text} Records that it has yet to search for delayed messages: {count}. Look for an open transaction, or try again when the producers write less."
         );
     }
     text += &format!(" Messages that must end first: {}.", result.unfinished);

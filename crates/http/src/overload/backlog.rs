@@ -98,8 +98,20 @@ impl<T> Backlog<T> {
         ticket
     }
 
-    /// Removes a request, if it still waits.
-    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<T> {
+    /// Removes a request whose client no longer waits, if it is still here.
+    pub(super) fn abandon(&mut self, ticket: Ticket) {
+        if self.remove(ticket).is_some()
+            && let State::Standing {
+                first_refusable, ..
+            } = &mut self.state
+            && ticket < *first_refusable
+        {
+            // The burst takes longer than its clients wait, so the rest would be served too late.
+            *first_refusable = Ticket::default();
+        }
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<T> {
         let waiting = self.waiting.remove(&ticket)?;
         let flows = self.principals.members.get_mut(&waiting.flow.principal)?;
         let ranks = flows.members.get_mut(&waiting.flow)?;
@@ -283,6 +295,18 @@ mod tests {
         model.run(0, ROUND);
         assert!(model.refused.is_empty());
         assert!(model.backlog.principals.members.is_empty());
+    }
+
+    #[test]
+    fn the_rest_of_a_burst_is_refused_when_its_clients_give_up() {
+        let mut model = Model::new();
+        model.send("shop/orders", 5_000);
+        for _ in 0..200 {
+            model.run_round(ROUND);
+        }
+        model.backlog.abandon(Ticket(2_000));
+        model.run_round(ROUND);
+        assert_eq!(model.served.len() + model.refused.len(), 4_999);
     }
 
     #[test]

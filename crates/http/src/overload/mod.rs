@@ -5,15 +5,14 @@
 //! begins only a few requests at a time, and does everything else before it begins the next ones.
 //!
 //! ```text
-//!   acknowledgements, commits, probes ─────────────────────────────────────────▶ handler
-//!   all other requests ──▶ backlog.rs ──┬── a turn (turns.rs) ──▶ windows.rs ──▶ handler
-//!                                       │                             └─ full ─▶ 429 `node_busy`
-//!                                       ├── it has waited too long ────────────▶ 429 `node_busy`
-//!                                       └── its client has left ───────────────▶ nothing
+//!   acknowledgements, commits, probes ──────────────────────────────────────▶ handler
+//!   all others ──▶ windows.rs ──▶ backlog.rs ──┬── a turn (turns.rs) ───────▶ handler
+//!                      │                       ├── its client has left ─────▶ nothing
+//!                      │                       └── it has waited too long ──▶ 429 `node_busy`
+//!                      └── the window of its flow is full ──────────────────▶ 429 `node_busy`
 //! ```
-//! There is one bound, [`MAX_DELAY`]. The backlog keeps it for the wait before a request begins,
-//! and the windows for any wait behind other requests after that. A forwarded request passes both
-//! on both nodes.
+//! There is one bound, `MAX_DELAY`. The backlog keeps it for the wait for a thread, and the windows
+//! for the sum of all waits behind other requests. A forwarded request passes both on both nodes.
 
 mod backlog;
 mod turns;
@@ -103,16 +102,26 @@ impl RequestContext {
         if has_had_turn || self.routed().refusal.is_some() {
             return Ok(());
         }
-        let decision = if turns::try_take() {
-            Decision::Begin
-        } else {
-            // Boxed, because the future would enlarge that of every request.
-            Box::pin(self.wait_for_turn(work, required)).await
-        };
-        match decision {
-            Decision::Begin if work == Work::New => self.enter_window(required).await,
-            Decision::Begin => Ok(()),
-            Decision::Refuse => self.refuse(work, Limit::QueueingDelay),
+        if work == Work::New {
+            self.enter_window(required).await?;
+        }
+        if turns::try_take() {
+            return Ok(());
+        }
+        // Boxed, because the future would enlarge that of every request.
+        match Box::pin(self.wait_for_turn(work, required)).await {
+            Decision::Begin => {
+                if let Some(open) = &mut self.open {
+                    open.begin_work();
+                }
+                Ok(())
+            }
+            Decision::Refuse => {
+                if let Some(open) = self.open.take() {
+                    open.end(Ending::Refused(Congestion::ThisNode));
+                }
+                self.refuse(work, Limit::QueueingDelay)
+            }
             Decision::Expire => Err(CallError::TimedOut.into()),
         }
     }
@@ -136,7 +145,7 @@ impl RequestContext {
         Err(Limit::QueueingDelay.into())
     }
 
-    /// Reports how long a poll has waited behind others although there were records for it.
+    /// Reports a time in which the request has waited only for other requests.
     pub fn report_queueing_delay(&self, delay: Duration) {
         if let Some(open) = &self.open {
             open.report_delay(delay);
@@ -158,7 +167,7 @@ impl RequestContext {
         };
         open.end(match code {
             None => Ending::Served,
-            Some(Code::NodeBusy) => Ending::RefusedByOwner,
+            Some(Code::NodeBusy) => Ending::Refused(Congestion::Owner),
             Some(_) => Ending::Inconclusive,
         });
     }
@@ -177,7 +186,9 @@ impl RequestContext {
         let decision = turns::wait(flow.clone(), work, self.times().work_deadline).await;
         self.stop_if_client_has_left().await;
         let overload = &self.state().monitor.overload;
-        overload.observe_wait(arrived_at.elapsed());
+        let waited = arrived_at.elapsed();
+        overload.observe_wait(waited);
+        self.report_queueing_delay(waited);
         if decision == Decision::Refuse {
             overload.count_refusal(flow);
         }

@@ -110,7 +110,7 @@ struct LeaveOnDrop(Ticket);
 
 impl Drop for LeaveOnDrop {
     fn drop(&mut self) {
-        TURNS.with_borrow_mut(|turns| turns.backlog.remove(self.0));
+        TURNS.with_borrow_mut(|turns| turns.backlog.abandon(self.0));
     }
 }
 

@@ -1,8 +1,8 @@
-//! Limits the open requests of a flow that waits behind its own requests after they have begun.
+//! Limits the open requests of a flow that waits behind its own requests.
 //!
-//! Such a queue can be in librdkafka, in the pool for conversions, in a shared session, or on
-//! another node. Wherever it is, a flow that has only as many open requests as were served in the
-//! last [`MAX_DELAY`] waits about that long (Little's law).
+//! Such a queue can be in the backlog of a thread, in librdkafka, in the pool for conversions, in a
+//! shared session, or on another node. Wherever it is, a flow that has only as many open requests as
+//! were served in the last [`MAX_DELAY`] waits about that long (Little's law).
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -32,7 +32,7 @@ struct Flows {
 #[derive(Default)]
 struct FlowState {
     open: usize,
-    /// The delay of the last request that had hardly any others before it. Refusals cannot shorten
+    /// The time of the last write that had hardly any others before it. Refusals cannot shorten
     /// that part, which may be the latency of a distant broker. RFC 6817 calls it the base delay.
     base_delay: Duration,
     late_run: Option<LateRun>,
@@ -140,8 +140,7 @@ impl FlowState {
         }
     }
 
-    fn note_served(&mut self, delay: Duration, now: Instant) {
-        let queueing_delay = delay.saturating_sub(self.base_delay);
+    fn note_served(&mut self, queueing_delay: Duration, now: Instant) {
         if let Some(window) = &mut self.window {
             window.served.push_back(now);
             // A full window keeps the delay near its bound, and sometimes below it.
@@ -170,7 +169,7 @@ impl FlowState {
 #[derive(Clone, Copy)]
 pub(super) enum Ending {
     Served,
-    RefusedByOwner,
+    Refused(Congestion),
     /// With a response that says nothing about the load, such as an error.
     Inconclusive,
     /// Without a result of its handler. After a long time, this means that its client has left.
@@ -188,24 +187,24 @@ pub(crate) struct OpenRequest {
 }
 
 impl OpenRequest {
-    /// Notes that the body has arrived. The time until now was that of the client.
-    pub(crate) fn note_body(&mut self) {
+    /// Notes that the request has got its turn or its body. Its own work begins when it has both.
+    pub(crate) fn begin_work(&mut self) {
         self.begun_at = Instant::now();
     }
 
     pub(super) fn report_delay(&self, delay: Duration) {
-        self.reported_delay.set(delay);
+        self.reported_delay.update(|sum| sum + delay);
     }
 
     pub(super) fn end(mut self, ending: Ending) {
         self.ending = ending;
     }
 
-    fn delay(&self, now: Instant) -> Duration {
+    fn write_time(&self, now: Instant) -> Duration {
         match self.flow.activity {
             Activity::Write => now - self.begun_at,
             // The others also wait for records or for a group, which is no load.
-            _ => self.reported_delay.get(),
+            _ => Duration::ZERO,
         }
     }
 }
@@ -219,13 +218,14 @@ impl Drop for OpenRequest {
         };
         match self.ending {
             Ending::Served => {
-                let delay = self.delay(now);
-                if self.shows_base_delay || delay < state.base_delay {
-                    state.base_delay = delay;
+                let write_time = self.write_time(now);
+                if self.shows_base_delay || write_time < state.base_delay {
+                    state.base_delay = write_time;
                 }
-                state.note_served(delay, now);
+                let queueing_delay = self.reported_delay.get() + (write_time - state.base_delay);
+                state.note_served(queueing_delay, now);
             }
-            Ending::RefusedByOwner => state.keep_window(Congestion::Owner, now),
+            Ending::Refused(cause) => state.keep_window(cause, now),
             Ending::Dropped if now - self.begun_at >= MAX_DELAY => {
                 state.note_abandoned(self.begun_at, now)
             }
@@ -383,7 +383,7 @@ mod tests {
     async fn an_owner_that_has_refused_gets_few_requests_for_a_while() {
         let windows = Windows::default();
         let receive = || windows.open(flow(Activity::Receive, "orders"));
-        receive().unwrap().end(Ending::RefusedByOwner);
+        receive().unwrap().end(Ending::Refused(Congestion::Owner));
         let _open: Vec<_> = (0..MIN_WINDOW).map(|_| receive().unwrap()).collect();
         assert_eq!(receive().err(), Some(Congestion::Owner));
         advance(DRAINED_AFTER).await;

@@ -509,7 +509,7 @@ impl RequestContext {
         let limit = self.max_records_bytes();
         let body = self.receive_body(payload, limit, reserve).await?;
         if let Some(open) = &mut self.open {
-            open.note_body();
+            open.begin_work();
         }
         let Some(codec) = codec else {
             return Ok((body, buffered_bytes));

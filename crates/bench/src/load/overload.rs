@@ -33,7 +33,7 @@ pub(crate) struct Options {
     #[arg(long, default_value = "")]
     only: String,
     /// The numbers of clients. The rate with the first one is the capacity
-    #[arg(long, value_delimiter = ',', default_values_t = [90, 2_000, 6_000, 15_000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [90, 2_000, 6_000, 12_000])]
     clients: Vec<usize>,
     /// The CPU limit of each node
     #[arg(long, default_value_t = 0.25)]

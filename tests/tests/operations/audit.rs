@@ -29,8 +29,12 @@ read = ["shop.*"]
 /// Creates a session in a new group, and returns its id.
 async fn subscribe(client: &ApiClient, topic: &str) -> String {
     let body = json!({"group_id": unique("g"), "topics": [topic], "auto_offset_reset": "earliest"});
-    let subscribed = client.subscribe(body).await.expect(200);
-    subscribed.str_field("consumer_id").to_owned()
+    let result = eventually(DEADLINE, "the cluster has a quorum", async || {
+        let result = client.subscribe(&body).await;
+        (result.code() != Some("no_quorum")).then_some(result)
+    })
+    .await;
+    result.expect(200).str_field("consumer_id").to_owned()
 }
 
 /// The audit log, in the folder of each node.

@@ -105,6 +105,9 @@ pub(crate) struct Pusher<P> {
     /// What a conversion is expected to add to a message. It is a part of `job_bytes`.
     converted_bytes: u64,
     conversions: Arc<Semaphore>,
+    /// The most messages of a receive. It starts low again when one was not converted in time, and grows
+    /// by one with each that was.
+    max_batch: usize,
     /// Its share of the connections.
     connections: Budget<Count>,
     /// Messages that are about to be sent.
@@ -149,6 +152,7 @@ impl<P: Peers + Clone> Pusher<P> {
             job_bytes: LimitSettings::CONNECTION_BYTES,
             converted_bytes: 0,
             conversions: Arc::new(Semaphore::new(MAX_CONVERSIONS)),
+            max_batch: usize::MAX,
             buffer: VecDeque::new(),
             requests: JoinSet::new(),
             open_elsewhere: None,
@@ -351,8 +355,9 @@ impl<P: Peers + Clone> Pusher<P> {
         }
         let wanted = self.flow.wanted(self.requests.len() + elsewhere, now);
         let wanted = wanted.saturating_sub(self.buffer.len());
-        let max_messages = wanted.min(self.headroom());
-        if max_messages == 0 {
+        let max_messages = wanted.min(self.headroom()).min(self.max_batch);
+        // Receiving and giving back what cannot be converted would take the time of all queues.
+        if max_messages == 0 || self.conversions.available_permits() == 0 {
             // Headroom and a lowered concurrency can change although no request ends.
             if wanted > 0 || self.flow.lowered().is_some() || self.flow.is_down() {
                 wake_up.no_later_than(now + CHECK_INTERVAL);
@@ -480,7 +485,10 @@ impl<P: Peers + Clone> Pusher<P> {
             // The message goes back to the queue, and is received again when this much is free.
             Err(SendError::NoMemory(bytes)) => return self.expect_size(message, bytes),
             // It goes back too, and neither it nor the endpoint has failed.
-            Err(SendError::Busy) => return,
+            Err(SendError::Busy) => {
+                self.max_batch = MAX_CONVERSIONS;
+                return;
+            }
             Ok(()) => {
                 self.shared.count_attempt("success");
                 self.flow.succeeded(attempt, Instant::now());
@@ -503,6 +511,7 @@ impl<P: Peers + Clone> Pusher<P> {
                 self.after_failure(message, attempt, failure)
             }
         };
+        self.max_batch = self.max_batch.saturating_add(1);
         self.expect_size(message, job.memory.amount());
         let queues = self.shared.parts.queues.clone();
         let name = self.queue.clone();

@@ -18,6 +18,10 @@ use super::{DRAINED_AFTER, MAX_DELAY, SHORT_LENGTH, STANDING_AFTER};
 /// The smallest window. Its requests show when the flow has recovered.
 const MIN_WINDOW: usize = 4;
 
+/// How often a flow with a window is drained, so that its base delay is measured again, as in BBR's
+/// ProbeRTT. Otherwise, a broker whose latency has risen would look like a queue for ever.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The open requests of each flow on this node. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Windows(Arc<Mutex<Flows>>);
@@ -49,6 +53,7 @@ struct Window {
     /// The times of the recent responses.
     served: VecDeque<Instant>,
     began_at: Instant,
+    drained_at: Instant,
     ends_at: Instant,
     cause: Congestion,
 }
@@ -109,7 +114,11 @@ impl FlowState {
         let counted_time = self.base_delay + MAX_DELAY;
         let outdated = window.served.partition_point(|&at| now - at > counted_time);
         window.served.drain(..outdated);
-        if self.open < window.served.len().max(MIN_WINDOW) {
+        if self.open < MIN_WINDOW {
+            window.drained_at = now;
+            return Ok(());
+        }
+        if self.open < window.served.len() && now - window.drained_at < DRAIN_INTERVAL {
             Ok(())
         } else {
             Err(window.cause)
@@ -120,6 +129,7 @@ impl FlowState {
         let window = self.window.get_or_insert(Window {
             served: VecDeque::new(),
             began_at: now,
+            drained_at: now,
             ends_at: now,
             cause,
         });
@@ -303,7 +313,7 @@ mod tests {
         let mails = (0..500).map(|_| model.windows.open(flow(Activity::Write, "mails")));
         assert!(mails.collect::<Result<Vec<_>, _>>().is_ok());
 
-        model.run(250, 0).await;
+        model.run(300, 0).await;
         model.refused = 0;
         model.send(5_000);
         assert_eq!(model.refused, 0, "a later burst is served");
@@ -334,7 +344,7 @@ mod tests {
         model.latency += 10 * STEP;
         model.run(100, 1).await;
         model.latency = Duration::from_secs(1);
-        model.run(1_500, 1).await;
+        model.run(2_000, 1).await;
         model.refused = 0;
         model.run(1_000, 1).await;
         assert_eq!(model.refused, 0);

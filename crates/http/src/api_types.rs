@@ -674,9 +674,7 @@ pub struct Record {
     partition: i32,
     /// The offset of this record.
     offset: ApiOffset,
-    /// Kafka's timestamp of the record, in milliseconds since 1970-01-01 UTC; `null` if it has
-    /// none.
-    #[schema(nullable)]
+    /// Kafka's timestamp of the record, in milliseconds since 1970-01-01 UTC; -1 if it has none.
     timestamp: i64,
     /// The key, in the requested `key_format`; `null` for a Kafka null.
     key: Value,

@@ -284,7 +284,7 @@ impl<'a> RequestRecord<'a> {
     }
 
     fn write_audit_log(&self, mut details: KnownDetails, decisions: Decisions) {
-        details.look_up_session(&self.state);
+        details.look_up_session(self.state);
         let caller = self.caller.get();
         let response = self.response.as_ref();
         let counts = self.counts(&details);

@@ -189,14 +189,20 @@ async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
 #[tokio::test]
 async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
-    let cluster = TestCluster::builder(&proxy.bootstrap()).long_leases();
     let window = "SLUICE_ADMIN__LATE_COMMIT_WINDOW";
-    let cluster = cluster.env(window, "2min").start().await;
     let mut group = Group::new().await;
 
-    // A node that stops in order leaves no commit behind.
-    cluster.terminate(0);
-    assert_eq!(cluster.wait_for_exit(0, DEADLINE).await, Some(0));
+    // A node that stops in order leaves no commit behind. Without a majority at that moment, its end
+    // counts as abrupt for the whole window.
+    let cluster = eventually(3 * DEADLINE, "a node records its stop", async || {
+        let builder = TestCluster::builder(&proxy.bootstrap()).long_leases();
+        let cluster = builder.env(window, "2min").start().await;
+        cluster.terminate(0);
+        assert_eq!(cluster.wait_for_exit(0, DEADLINE).await, Some(0));
+        let is_recorded = !cluster.node(0).log_contains("the stop is not recorded");
+        is_recorded.then_some(cluster)
+    })
+    .await;
     cluster.restart(0).await;
     // It has given up its vote, which the majority needs after the kill below.
     wait_for_voters(&cluster, 3).await;

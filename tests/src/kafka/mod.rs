@@ -3,7 +3,6 @@
 //! ```text
 //! jars.rs           downloads Kafka with Maven
 //! class_archive.rs  creates an archive of Kafka's classes, for faster starts
-//! java.rs           compiles and runs Java programs that use Kafka's clients
 //! settings.rs       the text of server.properties
 //! broker.rs         one JVM process: start, kill, freeze, restart
 //! builder.rs        configures and starts Kafka
@@ -36,7 +35,6 @@ mod fake;
 mod groups;
 mod held_request;
 mod jars;
-mod java;
 #[expect(
     clippy::module_inception,
     reason = "each file has the name of its main type, here Kafka"
@@ -64,7 +62,6 @@ pub use builder::TestKafkaBuilder;
 pub use fake::{FakeKafka, FakeKafkaOptions};
 pub use groups::{Group, MemberDescription, PartitionLag};
 pub use held_request::HeldRequest;
-pub use java::JavaProgram;
 pub use kacrab_protocol::generated::{ApiKey, ProduceResponseData};
 pub use kafka::TestKafka;
 pub use leaders::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};

@@ -57,7 +57,7 @@ impl DirectCluster {
         };
         join_all(cluster.clients.iter().map(wait_until_ready)).await;
         eventually(START_TIMEOUT, "all nodes have a lease", async || {
-            let status = cluster.cluster_status(0).await;
+            let status = cluster.cluster_status().await;
             let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
             let leased = nodes.iter().filter(|n| n["lease_ms"].as_u64() > Some(0));
             (leased.count() == cluster.nodes.len())
@@ -101,16 +101,12 @@ impl DirectCluster {
 
     /// Returns the current Raft term.
     pub(crate) async fn term(&self) -> u64 {
-        let status = self.cluster_status(0).await;
+        let status = self.cluster_status().await;
         status["term"].as_u64().expect("the status has a term")
     }
 
-    /// Returns the cluster status that a node reports.
-    ///
-    /// # Panics
-    /// If the response has another status than 200.
-    pub(crate) async fn cluster_status(&self, number: usize) -> Value {
-        let admin = self.nodes[number].admin();
+    async fn cluster_status(&self) -> Value {
+        let admin = self.nodes[0].admin();
         let status = admin.call(Method::GET, "/api/cluster", ()).await;
         status.expect(200).json
     }
@@ -121,7 +117,7 @@ impl DirectCluster {
     /// If there is no leader in time.
     pub(crate) async fn leader(&self) -> usize {
         eventually(START_TIMEOUT, "there is a leader", async || {
-            let status = self.cluster_status(0).await;
+            let status = self.cluster_status().await;
             self.node_number(status["leader"].as_str()?)
         })
         .await

@@ -1,13 +1,7 @@
-//! Measures what clients notice when one of three nodes is killed, frozen or drained. It also
-//! measures how long it takes to take over many sessions, and whether load causes unnecessary
-//! elections. See `docs/internals/benchmarks.md`.
+//! Measures what clients notice when one of three nodes is killed, frozen or drained. See
+//! `docs/internals/benchmarks.md`.
 
 mod client_gaps;
-mod consensus;
-mod elections;
-mod takeover;
-
-use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
@@ -25,7 +19,7 @@ pub(crate) struct Options {
     /// The parts to run. The default is all parts
     #[arg(long, value_enum)]
     part: Vec<FailoverPart>,
-    /// The number of sessions in `kill`, `freeze` and `drain`
+    /// The number of sessions
     #[arg(long, env = "BENCH_SESSIONS", default_value_t = 100)]
     sessions: usize,
     /// The time between two records of a session in milliseconds
@@ -34,12 +28,6 @@ pub(crate) struct Options {
     /// How often each failure is measured, each time on a new cluster
     #[arg(long, env = "BENCH_ROUNDS", default_value_t = 3)]
     rounds: usize,
-    /// The number of sessions on the three nodes in `takeover`
-    #[arg(long, default_value_t = 1_500)]
-    takeover: usize,
-    /// The duration of the full load in `elections`, in seconds
-    #[arg(long, default_value_t = 60)]
-    load_seconds: u64,
 }
 
 /// A part of the benchmark.
@@ -51,10 +39,6 @@ enum FailoverPart {
     Freeze,
     /// Drains a follower and the leader with SIGTERM
     Drain,
-    /// Kills a node with hundreds of sessions
-    Takeover,
-    /// Counts elections while all nodes are busy
-    Elections,
 }
 
 /// Subscribes sessions to these topics in turn, each in its own group.
@@ -101,21 +85,12 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         (FailoverPart::Drain, client_gaps::FailoverFault::DrainLeader),
     ]
     .into_iter()
-    .filter_map(|(part, blow)| runs(part).then_some(blow))
+    .filter_map(|(part, fault)| runs(part).then_some(fault))
     .collect();
-    if !faults.is_empty() {
-        println!(
-            "{} sessions, a record every {} ms for each, {} rounds\n",
-            options.sessions, options.every_ms, options.rounds
-        );
-        println!("{}", client_gaps::measure(kafka, &options, &faults).await?);
-    }
-    if runs(FailoverPart::Takeover) {
-        println!("{}", takeover::measure(kafka, &options).await?);
-    }
-    if runs(FailoverPart::Elections) {
-        let duration = Duration::from_secs(options.load_seconds);
-        println!("{}", elections::measure(kafka, duration).await?);
-    }
+    println!(
+        "{} sessions, a record every {} ms for each, {} rounds\n",
+        options.sessions, options.every_ms, options.rounds
+    );
+    println!("{}", client_gaps::measure(kafka, &options, &faults).await?);
     Ok(())
 }

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use serde_json::{Value, json};
-use sluice_tests::cpu_time::CpuTime;
 use sluice_tests::{TestNode, TestQueue};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
-use super::share_groups::WorkResult;
 use super::worker::{HttpWorker, QUEUE_IS_EMPTY, Worker, assert_confirmed, receipts};
-use crate::common::{KeepAliveConnection, percentile};
+use crate::common::KeepAliveConnection;
 
 /// The time before a measurement in which all workers get their first messages.
 pub(super) const WARM_UP: Duration = Duration::from_secs(2);
@@ -24,14 +22,12 @@ pub(super) struct HttpWorkers<'a> {
     /// The duration of a measurement.
     pub(super) seconds: u64,
     pub(super) is_ordered: bool,
-    /// The most messages of a request.
-    pub(super) batch: usize,
 }
 
 impl HttpWorkers<'_> {
     /// Lets this number of workers work on a new queue. With `in_one_request`, they acknowledge a
-    /// message when they ask for the next one.
-    pub(super) async fn run(&self, workers: usize, in_one_request: bool) -> WorkResult {
+    /// message when they ask for the next one. Returns the messages per second.
+    pub(super) async fn run(&self, workers: usize, in_one_request: bool) -> f64 {
         let queue = TestQueue::new(&self.node.client(), &[self.topic]);
         // The node opens the queue.
         let first = queue
@@ -50,30 +46,14 @@ impl HttpWorkers<'_> {
             } else {
                 self.receive_and_acknowledge(connection, &path, end).await
             };
-            let measured = times
+            times
                 .into_iter()
-                .filter(|(at, _)| (start..end).contains(at));
-            measured.map(|(_, took)| took).collect::<Vec<f64>>()
+                .filter(|at| (start..end).contains(at))
+                .count()
         });
-        let process = async {
-            sleep_until(start).await;
-            let before = CpuTime::of(self.node.pid());
-            sleep_until(end).await;
-            let cpu = CpuTime::of(self.node.pid()) - before;
-            (cpu.seconds(), self.node.rss_bytes() / 1024)
-        };
-        let (times, (cpu_seconds, memory_kib)) = join(join_all(working), process).await;
+        let messages: usize = join_all(working).await.into_iter().sum();
         queue.delete().await.expect(204);
-        let mut times = times.concat();
-        times.sort_by(f64::total_cmp);
-        WorkResult {
-            messages_per_second: times.len() as f64 / self.seconds as f64,
-            ack_p50_ms: percentile(&times, 0.5),
-            ack_p99_ms: percentile(&times, 0.99),
-            cpu_seconds,
-            messages: times.len() as u64,
-            memory_kib,
-        }
+        messages as f64 / self.seconds as f64
     }
 
     async fn work(&self) {
@@ -83,47 +63,44 @@ impl HttpWorkers<'_> {
         }
     }
 
-    /// Returns when each message was confirmed, and how long that took, in milliseconds.
+    /// Returns when each message was confirmed.
     async fn receive_and_acknowledge(
         &self,
         mut connection: KeepAliveConnection,
         path: &str,
         end: Instant,
-    ) -> Vec<(Instant, f64)> {
+    ) -> Vec<Instant> {
         let receive = format!("{path}/receive");
         let ack = format!("{path}/ack");
-        let request = json!({"max_records": self.batch}).to_string();
+        let request = json!({"max_records": 1}).to_string();
         let mut times = Vec::new();
         while Instant::now() < end {
             let received = receipts(connection.post(&receive, &request).await);
             let count = received.len();
             let body = json!({"receipts": received}).to_string();
             self.work().await;
-            let sent = Instant::now();
             assert_confirmed(connection.post(&ack, &body).await);
-            let time = (Instant::now(), sent.elapsed().as_secs_f64() * 1000.0);
-            times.extend(std::iter::repeat_n(time, count));
+            times.extend(std::iter::repeat_n(Instant::now(), count));
         }
         times
     }
 
     /// Does the same as [`receive_and_acknowledge`](Self::receive_and_acknowledge) with one request
-    /// for each message. The time includes the wait for the next message.
+    /// for each message.
     async fn acknowledge_with_receive(
         &self,
         connection: KeepAliveConnection,
         path: &str,
         end: Instant,
-    ) -> Vec<(Instant, f64)> {
+    ) -> Vec<Instant> {
         let mut worker = HttpWorker::new(connection, path, 1);
         let mut times = Vec::new();
         worker.next_batch().await;
         while Instant::now() < end {
             self.work().await;
-            let sent = Instant::now();
             let count = worker.next_batch().await;
             assert!(count > 0, "{QUEUE_IS_EMPTY}");
-            times.push((Instant::now(), sent.elapsed().as_secs_f64() * 1000.0));
+            times.push(Instant::now());
         }
         times
     }

@@ -2,14 +2,12 @@
 
 mod fairness;
 mod http_workers;
-mod java_workers;
 mod jetstream;
 mod limited;
 mod measured_cluster;
 mod push;
 mod reading;
 mod reminders;
-mod share_groups;
 mod speed;
 mod worker;
 
@@ -36,26 +34,23 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1_000_000)]
     reminders: usize,
     /// The numbers of HTTP clients
-    #[arg(long, help_heading = TIMED_PARTS, env = "BENCH_CLIENTS", value_delimiter = ',', default_values_t = [100, 1_000, 3_000])]
+    #[arg(long, help_heading = PUSH_OPTIONS, env = "BENCH_CLIENTS", value_delimiter = ',', default_values_t = [100, 1_000, 3_000])]
     clients: Vec<usize>,
     /// The duration of each measurement in seconds
-    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 5)]
+    #[arg(long, help_heading = PUSH_OPTIONS, default_value_t = 5)]
     seconds: u64,
-    /// How long a worker needs for a message, in milliseconds
-    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 20)]
-    work_ms: u64,
     /// The number of messages in the topic. Each measurement begins with the first one
-    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 1_000_000)]
+    #[arg(long, help_heading = PUSH_OPTIONS, default_value_t = 1_000_000)]
     messages: u64,
     /// The number of partitions
-    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 8)]
+    #[arg(long, help_heading = PUSH_OPTIONS, default_value_t = 8)]
     partitions: i32,
     /// Another build of the program, with which push and its workers are compared
-    #[arg(long, help_heading = TIMED_PARTS)]
+    #[arg(long, help_heading = PUSH_OPTIONS)]
     base: Option<PathBuf>,
 }
 
-const TIMED_PARTS: &str = "Options of push and share-groups";
+const PUSH_OPTIONS: &str = "Options of push";
 
 /// A part of the benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -70,8 +65,6 @@ enum Part {
     Fairness,
     /// Measures push, also to endpoints with a limit
     Push,
-    /// Compares workers with Kafka's share consumers for Java
-    ShareGroups,
 }
 
 impl Options {
@@ -104,10 +97,6 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         let topic = options.filled_topic(kafka).await?;
         push::run(kafka, &topic, &options).await?;
         limited::run(kafka, &topic, options.seconds).await;
-    }
-    if options.runs(Part::ShareGroups) {
-        let topic = options.filled_topic(kafka).await?;
-        share_groups::run(kafka, &topic, &options).await?;
     }
     Ok(())
 }

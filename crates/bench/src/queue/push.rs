@@ -116,7 +116,6 @@ pub(super) async fn run(kafka: &TestKafka, topic: &str, options: &Options) -> Re
             work: Duration::ZERO,
             seconds: options.seconds,
             is_ordered: false,
-            batch: 1,
         };
         let ordered = HttpWorkers {
             topic: &one_partition,
@@ -125,9 +124,9 @@ pub(super) async fn run(kafka: &TestKafka, topic: &str, options: &Options) -> Re
             ..workers
         };
         match side {
-            Side::Workers(count, in_one) => workers.run(count, in_one).await.messages_per_second,
+            Side::Workers(count, in_one) => workers.run(count, in_one).await,
             Side::Push(count) => quick.measure(node, (topic, false), count, options).await,
-            Side::OrderedWorkers => ordered.run(MAX_CONCURRENCY, true).await.messages_per_second,
+            Side::OrderedWorkers => ordered.run(MAX_CONCURRENCY, true).await,
             Side::OrderedPush => {
                 slow.measure(node, (&one_partition, true), MAX_CONCURRENCY, options)
                     .await

@@ -84,18 +84,19 @@ fn table_of(offsets: &Offsets) -> String {
 }
 
 fn explain(result: &HandoverResult) -> String {
-    let mut text = "The queue is not handed over, and stays as it is.".to_owned();
+    let mut text = "The queue was not handed over.".to_owned();
     if result.dead_letters > 0 {
-        let count = result.dead_letters;
-        return format!("{text} Open dead letters: {count}. Redrive or discard them first.");
+        let dead_letters = counted(result.dead_letters, "dead letter");
+        return format!("{text} Redrive or discard its {dead_letters} first.");
     }
     if result.unfinished == 0 {
-        let count = result.unchecked;
+        let records = counted(result.unchecked, "record");
         return format!(
-            "{text} Records that it has yet to search for delayed messages: {count}. Look for an open transaction, or try again when the producers write less."
+            "{text} It still has to search {records} for delayed messages. Look for an open transaction, or try again when the producers write less."
         );
     }
-    text += &format!(" Messages that must end first: {}.", result.unfinished);
+    let messages = counted(result.unfinished, "message");
+    text += &format!(" Its workers must first finish {messages}.");
     if let Some(message) = &result.waiting_for {
         text += &describe(message);
     }
@@ -103,6 +104,13 @@ fn explain(result: &HandoverResult) -> String {
         text += " The queue is paused: resume it first.";
     }
     text
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    }
 }
 
 fn describe(message: &AwaitedMessage) -> String {

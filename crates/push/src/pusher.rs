@@ -519,7 +519,7 @@ impl<P: Peers + Clone> Pusher<P> {
         let Job { mut received, .. } = job;
         let finish = Finish(vec![received.messages()[0].receipt], action.into());
         received.drop_records();
-        tokio::spawn(async move {
+        self.shared.spawn(async move {
             queues
                 .finish_own(&name, finish, &peers, Deadline::after(FINISH_TIME))
                 .await;

@@ -55,9 +55,20 @@ pub(crate) struct Shared {
     pub(crate) connections: Budget<Count>,
     client: OnceLock<Result<Client, String>>,
     attempts: IntCounterVec,
+    /// Each task of [`Self::spawn`] holds a receiver.
+    unfinished: watch::Sender<()>,
 }
 
 impl Shared {
+    /// Starts a task for which a stopping node waits.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let unfinished = self.unfinished.subscribe();
+        tokio::spawn(async move {
+            task.await;
+            drop(unfinished);
+        })
+    }
+
     /// It is created at its first use, because it loads the certificates of the system.
     pub(crate) fn client(&self) -> Result<Client, String> {
         let client = self
@@ -138,6 +149,7 @@ impl Pushers {
             memory: Budget::bytes(config.limits.queue_bytes / 4),
             client: OnceLock::new(),
             attempts,
+            unfinished: watch::Sender::new(()),
         });
         Ok(Self { shared, running })
     }
@@ -168,6 +180,12 @@ impl Pushers {
             self.reconcile(&peers);
             let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
         }
+    }
+
+    /// Waits until all pushers have stopped, as they do in a shutdown, and the queues have stored the
+    /// results of their last requests.
+    pub async fn wait_until_finished(&self) {
+        self.shared.unfinished.closed().await;
     }
 
     fn reconcile(&self, peers: &(impl Peers + Clone)) {
@@ -223,7 +241,7 @@ impl Pushers {
         RunningPusher {
             assignment,
             status,
-            task: tokio::spawn(pusher.run(changes)),
+            task: self.shared.spawn(pusher.run(changes)),
         }
     }
 }

@@ -59,6 +59,7 @@ impl RunningNode {
     /// ```text
     ///   sessions are handed over -> vote and leadership are given up -+
     ///   queues move to other nodes -----------------------------------+
+    ///   open push requests finish ------------------------------------+
     ///   streams end, one after another -------------------------------+
     ///   |<--- drain.linger: requests are accepted and forwarded ----->|
     ///                        remaining sessions end, or stay on the volume with their positions
@@ -99,7 +100,11 @@ impl RunningNode {
             };
             futures::join!(handing_over, lingering);
         };
-        leaving_cluster.await;
+        let pushing = timeout_at(handover_deadline, state.pushers.wait_until_finished());
+        let ((), pushed) = futures::join!(leaving_cluster, pushing);
+        if pushed.is_err() {
+            tracing::warn!("not all push requests finished before the drain timeout");
+        }
         state.streams.end_within(Duration::ZERO);
         let session_time = deadline.remaining().saturating_sub(CONNECTION_CLOSE_TIME);
         let sessions_end = Deadline::after(session_time.max(deadline.remaining() / 2));

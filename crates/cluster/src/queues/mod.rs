@@ -7,6 +7,7 @@
 //!   running.rs         applies their configurations
 //!   owner_change.rs    an operator's move of a queue to another node
 //!   definition.rs      creates, changes and deletes queues
+//!   preparation.rs     prepares Kafka for a new or changed queue
 //!   rights.rs          who may work on a queue, view it and manage it
 //! ```
 //! The registry stores the owner. Nodes can disagree about it for a moment, and a frozen node for

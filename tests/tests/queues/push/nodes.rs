@@ -1,7 +1,14 @@
 //! Tests push in a cluster whose endpoint, nodes and brokers fail.
 
+use std::time::Duration;
+
+use serde_json::json;
 use sluice_tests::EndpointOutage::{HalfBroken, Hangs, Limited, RefusesConnections, Responds};
-use sluice_tests::{PushWorkload, SeededRng, TestCluster, TestKafka};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{
+    EndpointResponse, PushWorkload, SeededRng, TestCluster, TestEndpoint, TestKafka, TestQueue,
+    eventually, unique,
+};
 use tokio::time::sleep;
 
 use crate::failover::fault_duration;
@@ -32,6 +39,51 @@ async fn each_message_arrives_or_is_rejected_after_an_outage_and_a_lost_node() {
     }
     kill_pushing_node(&workload).await;
     workload.finish(kafka).await;
+}
+
+#[tokio::test]
+async fn a_node_that_stops_finishes_its_open_requests() {
+    let kafka = TestKafka::shared().await;
+    for nodes in [1, 3] {
+        let endpoint = TestEndpoint::start(|_| EndpointResponse {
+            delay: Duration::from_secs(4),
+            ..200.into()
+        });
+        let cluster = TestCluster::builder(kafka.bootstrap())
+            .nodes(nodes)
+            .env("SLUICE_DRAIN__LINGER", "0s")
+            .env("SLUICE_PUSH__ALLOWED_URLS", endpoint.url());
+        let cluster = cluster.start().await;
+        let topic = unique("jobs");
+        kafka.create_topic(&topic, 1).await.unwrap();
+        let queue = TestQueue::new(&cluster.client(0), &[&topic]);
+        let configuration = json!({"push": {"url": endpoint.url()}});
+        queue.configure(configuration).await.expect(200);
+        let owner = eventually(DEADLINE, "a node pushes", async || {
+            let shown = queue.describe().await.response();
+            cluster.node_number(shown["push"]["node"].as_str()?)
+        })
+        .await;
+        kafka
+            .produce(&topic, [TestRecord::value("slow")])
+            .await
+            .unwrap();
+        eventually(DEADLINE, "the request arrives", async || {
+            endpoint.count(200) > 0
+        })
+        .await;
+
+        cluster.terminate(owner);
+        assert_eq!(cluster.wait_for_exit(owner, DEADLINE).await, Some(0));
+        cluster.restart(owner).await;
+
+        eventually(DEADLINE, "the message is finished", async || {
+            let shown = queue.describe().await.response();
+            shown["depth"] == 0 && shown["in_flight"] == 0
+        })
+        .await;
+        assert_eq!(endpoint.count(200), 1, "with {nodes} nodes");
+    }
 }
 
 #[tokio::test]

@@ -15,7 +15,8 @@ func main() {
 	// The library reconnects after an error, but returns at the regular end of a stream.
 	for {
 		err := client.SubscribeRaw(func(event *sse.Event) {
-			if len(event.Event) > 0 {
+			// If a connection breaks after a keep-alive comment, the library reports an event without data.
+			if len(event.Event) > 0 || len(event.Data) == 0 {
 				return
 			}
 			var record struct{ Value string }

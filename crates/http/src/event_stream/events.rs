@@ -102,7 +102,6 @@ impl Events {
             self.bytes
                 .reserve(object.len().min(MIN_SHARED_BYTES) + id.map_or(0, <[u8]>::len) + 16);
             self.push_field("event: ", name, b'\n');
-            self.push_field("id: ", id, b'\n');
             self.bytes.extend_from_slice(b"data: ");
         }
         // Without the closing brace, so that members can be added.
@@ -114,7 +113,11 @@ impl Events {
             self.parts.extend([before, object.slice(..open)]);
         }
         if self.framing == Framing::Sse {
-            return self.bytes.extend_from_slice(b"}\n\n");
+            self.bytes.extend_from_slice(b"}\n");
+            // The id comes last, because r3labs/sse resumes after the id of an event that was cut off.
+            self.push_field("id: ", id, b'\n');
+            self.bytes.push(b'\n');
+            return;
         }
         for (member, text) in [(",\"event\":\"", name), (",\"cursor\":\"", id)] {
             let is_first = self.bytes.last() == Some(&b'{');
@@ -192,7 +195,7 @@ mod tests {
         };
         assert_eq!(
             written(Framing::Sse),
-            "id: c1\ndata: {\"a\":  1}\n\nevent: position\nid: c2\ndata: {}\n\n"
+            "data: {\"a\":  1}\nid: c1\n\nevent: position\ndata: {}\nid: c2\n\n"
         );
         assert_eq!(
             written(Framing::Ndjson),

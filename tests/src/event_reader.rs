@@ -38,12 +38,15 @@ impl EventReader {
         let reading = async {
             let mut event = Event::default();
             loop {
-                match self.next_line().await?.split_once(": ") {
+                let line = self.next_line().await?;
+                if line.is_empty() {
+                    return Some(event);
+                }
+                match line.split_once(": ") {
                     Some(("event", name)) => event.name = name.to_owned(),
                     Some(("id", id)) => event.id = Some(id.to_owned()),
                     Some(("data", data)) => {
                         event.data = serde_json::from_str(data).expect("data is JSON");
-                        return Some(event);
                     }
                     _ => {}
                 }

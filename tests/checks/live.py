@@ -186,10 +186,13 @@ class Process:
     def tail(self):
         return tail(self.log, 30)
 
+    def check_running(self, awaited):
+        if self.process.poll() is not None:
+            raise Failure(f"{self.name} ended with {self.process.returncode} before {awaited}\n{self.tail()}")
+
     def wait(self, what, condition, seconds):
         def alive():
-            if self.process.poll() is not None:
-                raise Failure(f"{self.name} ended with {self.process.returncode} before {what}\n{self.tail()}")
+            self.check_running(what)
             return condition()
 
         wait(f"{self.name}: {what}", alive, seconds)

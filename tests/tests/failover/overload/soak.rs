@@ -285,7 +285,6 @@ async fn a_thousand_consumers_can_subscribe_at_once() {
     kafka.fill(&topic, 1, 0).await.unwrap();
     let before = changes(&cluster).await;
 
-    // Creating a client takes so long that one for each consumer would spread the burst.
     let clients = [0, 1, 2].map(|number| cluster.client(number));
     let errors = Mutex::new(BTreeSet::new());
     let consume = async |number: usize| {
@@ -310,7 +309,8 @@ async fn a_thousand_consumers_can_subscribe_at_once() {
         .await;
     };
     let started_at = Instant::now();
-    join_all((0..1_000).map(consume)).await;
+    // With the cooperative budget of a single task, the requests would be sent over many seconds.
+    tokio::task::unconstrained(join_all((0..1_000).map(consume))).await;
     let errors = errors.into_inner().unwrap();
     println!(
         "took {:?}, with retries after {errors:?}",

@@ -13,7 +13,7 @@ use sluice_types::{
     TopicId, TopicName, TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
 use super::transaction::KnownCommits;
@@ -24,7 +24,8 @@ use crate::{Error, LostCommits, SeekTarget};
 
 /// How often the Kafka consumer is polled while it leaves its group, which takes about 1 ms, or
 /// replaces a member.
-const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a Kafka consumer may take to complete its join before it leaves the group.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -259,8 +260,9 @@ impl GroupConnection {
     /// Polls a Kafka consumer that has just subscribed, and returns the partitions that the group
     /// assigns by `until`. librdkafka then waits until they are accepted.
     pub async fn await_assignment(&self, until: Instant) -> Option<Partitions> {
+        let started_at = Instant::now();
         while Instant::now() < until {
-            sleep(DRAIN_INTERVAL).await;
+            wait_for_next_poll(started_at, until).await;
             while self.consumer.poll().is_some() {}
             while let Some(event) = self.consumer.next_event() {
                 if let KafkaEvent::Assign(partitions) = event {
@@ -473,26 +475,55 @@ pub async fn leave_group(
     may_join: bool,
     until: Instant,
 ) -> bool {
-    let join_deadline = until.min(Instant::now() + JOIN_TIMEOUT);
+    let started_at = Instant::now();
+    let join_deadline = until.min(started_at + JOIN_TIMEOUT);
     while may_join
         && connection.is_subscribed()
         && !connection.consumer.is_member()
         && Instant::now() < join_deadline
     {
-        drain_handle(connection).await;
+        drain_handle(connection);
+        wait_for_next_poll(started_at, join_deadline).await;
     }
     connection.consumer.unsubscribe();
+    let unsubscribed_at = Instant::now();
     while connection.consumer.is_member() {
         if Instant::now() >= until {
             return false;
         }
-        drain_handle(connection).await;
+        drain_handle(connection);
+        wait_for_next_poll(unsubscribed_at, until).await;
     }
     true
 }
 
-async fn drain_handle(connection: &Arc<GroupConnection>) {
+fn drain_handle(connection: &GroupConnection) {
     while connection.consumer.poll().is_some() {}
     while connection.consumer.next_event().is_some() {}
-    sleep(DRAIN_INTERVAL).await;
+}
+
+/// Waits for a quarter of the time that has passed. While Kafka is slow, hundreds of members can
+/// wait at once, and frequent polls would occupy the threads that they share with other sessions.
+async fn wait_for_next_poll(started_at: Instant, until: Instant) {
+    let interval = (started_at.elapsed() / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+    sleep_until(until.min(Instant::now() + interval)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_wait_needs_few_polls_and_ends_on_time() {
+        let started_at = Instant::now();
+        let until = started_at + Duration::from_secs(10);
+        let mut polls = Vec::new();
+        while Instant::now() < until {
+            wait_for_next_poll(started_at, until).await;
+            polls.push(started_at.elapsed());
+        }
+        assert_eq!(polls[0], MIN_POLL_INTERVAL);
+        assert!(polls.len() < 70, "{polls:?}");
+        assert_eq!(Instant::now(), until);
+    }
 }

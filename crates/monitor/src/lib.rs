@@ -75,7 +75,7 @@ pub use workers::{QueueWorkers, Worker, WorkerId};
 const OTHER: &str = "other";
 
 /// Writes a number with its noun, such as `1 record` or `5,000 records`.
-fn counted(number: u64, noun: &str) -> String {
+pub fn counted(number: u64, noun: &str) -> String {
     let mut digits = number.to_string();
     for at in (1..digits.len()).rev().skip(2).step_by(3) {
         digits.insert(at, ',');

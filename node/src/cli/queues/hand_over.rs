@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_api::responses::{AwaitedMessage, HandoverResult, MessageState};
+use sluice_monitor::counted;
 use sluice_types::{Offsets, QueueName};
 use tokio::time::Instant;
 
@@ -104,13 +105,6 @@ fn explain(result: &HandoverResult) -> String {
         text += " The queue is paused: resume it first.";
     }
     text
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    match count {
-        1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}s"),
-    }
 }
 
 fn describe(message: &AwaitedMessage) -> String {

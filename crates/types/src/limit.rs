@@ -35,6 +35,7 @@ limits! {
     Conversions = "conversions", "the node had too little time or memory to convert the records";
     TopicReads = "topic_reads", "too many requests read the newest messages of topics on this node";
     WaitingCalls = "waiting_calls", "too many calls wait for messages of this topic and group";
+    NewSessions = "new_sessions", "sessions are requested through this node faster than they can be created";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";
     KafkaClients = "kafka_clients", "the caller's role needs its own Kafka clients, and this node has as many as it can have";
     QueueStateBytes = "limits.queue_bytes", "the queue has no memory for more unfinished messages";

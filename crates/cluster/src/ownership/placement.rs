@@ -1,5 +1,10 @@
 //! Chooses the node for a new session: the one that received the subscribe, unless another is much
 //! better.
+//!
+//! A node places only a few sessions at a time, and more as these appear in the registry. It cannot
+//! see what the other nodes are placing, so this bounds the error in the loads that it compares. It
+//! also starts a burst of sessions at the pace of Kafka and the registry. Started all at once, they
+//! would delay each other until they time out.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,8 +12,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sluice_actors::SessionError;
 use sluice_raft::placement::PlacementError;
-use sluice_runtime::{Admission, Capacity, Deadline, Headroom};
-use sluice_types::{ConsumerId, NodeId};
+use sluice_runtime::{Admission, Capacity, Deadline, Headroom, Permit, Permits};
+use sluice_types::{ConsumerId, Limit, NodeId, PrincipalName};
+use tokio::time::timeout;
+use tracing::Span;
 
 use super::handover::is_node_draining;
 use super::host::SessionHost;
@@ -22,7 +29,56 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a subscribe waits while sessions that are starting leave no capacity.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How many sessions a node places at a time, in all and for one principal.
+const MAX_TURNS: usize = 32;
+const MAX_TURNS_PER_PRINCIPAL: usize = 8;
+
+/// How long one subscribe can make others wait, for example if its node is frozen.
+const MAX_TURN_TIME: Duration = Duration::from_secs(2);
+
 impl<H: SessionHost> SubscribeCall<H> {
+    /// Waits until this node may place another session. A subscribe that was placed before, here or
+    /// by the node that forwarded it, does not wait again.
+    pub(super) async fn wait_for_turn(&self) -> Result<(), Error> {
+        let pending = &self.core.pending_placements;
+        if self.request.is_forwarded() || pending.contains(&self.id) {
+            return Ok(());
+        }
+        let principal = self.request.caller().sharing_principal().cloned();
+        // The other half is for the session to start.
+        let max_wait = self.deadline.remaining() / 2;
+        let turn = tokio::select! {
+            turn = timeout(max_wait, pending.turns.acquire(Some(&principal))) => turn,
+            () = self.core.wait_until_stopped() => return Err(Error::ShuttingDown),
+        };
+        let turn = turn.map_err(|_| sluice_kafka::Error::LimitReached(Limit::NewSessions))?;
+        // The client may have subscribed through another node, and deleted that session already.
+        if self.client.is_closed() {
+            return Err(Error::OwnerUnavailable);
+        }
+        self.hold_until_created(turn);
+        Ok(())
+    }
+
+    /// Holds the turn in a task of its own, because this call ends when the subscribe is forwarded.
+    fn hold_until_created(&self, turn: Permit) {
+        let mut session = self.core.registry.watch(&self.id);
+        let created = async move {
+            while session.current().is_none() {
+                session.changed().await;
+            }
+        };
+        let request = self.original_request.clone();
+        self.core.spawn(Span::current(), async move {
+            tokio::select! {
+                () = created => {}
+                () = request.wait_for_end() => {}
+                () = tokio::time::sleep(MAX_TURN_TIME) => {}
+            }
+            drop(turn);
+        });
+    }
+
     /// Refuses the subscribe if the session should start on another node. A forwarded subscribe is
     /// never refused here.
     pub(super) fn check_placement(&self) -> Result<(), Error> {
@@ -48,7 +104,7 @@ impl<H: SessionHost> SubscribeCall<H> {
     /// Chooses a node for the session, and counts the session there from now on.
     fn place(&self, is_usable: impl Fn(&NodeId) -> bool) -> Result<NodeId, PlacementError> {
         let registry = &self.core.registry;
-        let mut pending = self.core.pending_placements.0.lock();
+        let mut pending = self.core.pending_placements.by_id.lock();
         pending.remove(&self.id);
         pending.retain(|id, placement| {
             !placement.request.has_ended() && registry.lookup(id).is_none()
@@ -143,8 +199,28 @@ impl<H: SessionHost> SubscribeCall<H> {
 
 /// The sessions that this node has placed, and that its copy of the registry does not have yet. On a
 /// busy cluster that takes seconds, in which all others would go to the same node.
-#[derive(Debug, Default)]
-pub(super) struct PendingPlacements(Mutex<HashMap<ConsumerId, Placement>>);
+pub(super) struct PendingPlacements {
+    by_id: Mutex<HashMap<ConsumerId, Placement>>,
+    /// Without access rules, all clients count as one principal.
+    turns: Permits<Option<PrincipalName>>,
+}
+
+impl Default for PendingPlacements {
+    fn default() -> Self {
+        Self {
+            by_id: Mutex::default(),
+            turns: Permits::new(MAX_TURNS, MAX_TURNS_PER_PRINCIPAL),
+        }
+    }
+}
+
+impl PendingPlacements {
+    fn contains(&self, id: &ConsumerId) -> bool {
+        let by_id = self.by_id.lock();
+        let placement = by_id.get(id);
+        placement.is_some_and(|placement| !placement.request.has_ended())
+    }
+}
 
 #[derive(Debug)]
 struct Placement {

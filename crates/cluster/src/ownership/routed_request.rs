@@ -1,13 +1,14 @@
 //! Records what is known of a request while it is routed: who sent it, the nodes to which it was
 //! sent, and the session on this node.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use sluice_access_rules::Caller;
 use sluice_actors::SessionError;
 use sluice_raft::{NodeAddress, NodeState, RegistryHandle, SessionView};
 use sluice_types::{Epoch, Limit, NodeId, NodeName};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Error;
@@ -55,11 +56,16 @@ pub enum ServedBy {
 
 /// A handle that tells whether a request has ended.
 #[derive(Clone, Debug)]
-pub(super) struct RequestWatch(Weak<()>);
+pub(super) struct RequestWatch(watch::Receiver<()>);
 
 impl RequestWatch {
     pub(super) fn has_ended(&self) -> bool {
-        self.0.strong_count() == 0
+        self.0.has_changed().is_err()
+    }
+
+    pub(super) async fn wait_for_end(mut self) {
+        // Nothing is ever sent, so this returns only when the channel closes.
+        let _ = self.0.changed().await;
     }
 }
 
@@ -74,7 +80,7 @@ pub struct RoutedRequest {
     /// Why that session did not serve the request.
     left: Option<SessionLeft>,
     /// Allocated on demand, because only subscribes are watched.
-    watched: OnceLock<Arc<()>>,
+    watched: OnceLock<watch::Sender<()>>,
     /// `None` as long as no node has served the request.
     pub served_by: Option<ServedBy>,
     /// Whether an attempt that was followed by another one may have applied the request.
@@ -131,7 +137,7 @@ impl RoutedRequest {
 
     /// Watches this request. It ends when it and the clones that are made from now on are dropped.
     pub(super) fn watch(&self) -> RequestWatch {
-        RequestWatch(Arc::downgrade(self.watched.get_or_init(Arc::default)))
+        RequestWatch(self.watched.get_or_init(watch::Sender::default).subscribe())
     }
 
     /// Records that a node could not be reached.

@@ -36,8 +36,9 @@ pub struct SubscribeDeadlines {
 
 /// Creates a session, or finds the one with this id and specification.
 ///
-/// The work continues if the future is dropped, so that no incomplete session remains. The client
-/// can find the session with the same subscribe again; otherwise it expires.
+/// Once the session is placed, the work continues if the future is dropped, so that no incomplete
+/// session remains. The client can find the session with the same subscribe again; otherwise it
+/// expires.
 pub(super) async fn subscribe<H: SessionHost>(
     core: &Arc<Core<H>>,
     id: ConsumerId,
@@ -90,7 +91,7 @@ pub(super) struct SubscribeCall<H: SessionHost> {
     pub(super) spec: SessionSpec,
     from: ResumeFrom,
     /// Closed when the client no longer waits for the response.
-    client: oneshot::Sender<()>,
+    pub(super) client: oneshot::Sender<()>,
     pub(super) deadline: Deadline,
     assignment_timeout: Duration,
     pub(super) request: RoutedRequest,
@@ -171,6 +172,10 @@ impl<H: SessionHost> SubscribeCall<H> {
                     // too old.
                     let caught_up = self.core.registry.catch_up().await;
                     caught_up.map_err(|_| Error::NoQuorum)?;
+                }
+                self.wait_for_turn().await?;
+                if self.core.registry.lookup(&self.id).is_some() {
+                    return Ok(SubscribeStep::Retry);
                 }
                 self.check_placement()?;
                 let known_topics = match known_topics {

@@ -97,6 +97,7 @@ impl From<Limit> for Problem {
             | Limit::Conversions
             | Limit::TopicReads
             | Limit::WaitingCalls
+            | Limit::NewSessions
             | Limit::QueueReceives
             | Limit::KafkaClients => (Code::Overloaded, "try again later"),
             Limit::QueueingDelay => (Code::NodeBusy, "wait for Retry-After"),

@@ -37,6 +37,7 @@ pub(super) enum FakeAction {
 /// Sets how fake sessions behave that are opened with it.
 #[derive(Clone, Debug)]
 pub(super) struct FakeBehavior {
+    pub(super) describes_after: Duration,
     pub(super) ready_after: Duration,
     pub(super) ready: Result<(), SessionError>,
     pub(super) panics_after: Option<Duration>,
@@ -50,6 +51,7 @@ pub(super) struct FakeBehavior {
 impl Default for FakeBehavior {
     fn default() -> Self {
         Self {
+            describes_after: Duration::from_millis(5),
             ready_after: Duration::from_millis(60),
             ready: Ok(()),
             panics_after: None,
@@ -187,7 +189,8 @@ impl SessionHost for FakeHost {
         _identity: &KafkaIdentity,
         _deadline: Deadline,
     ) -> Result<KnownTopics, Error> {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        let delay = self.state().behavior.describes_after;
+        tokio::time::sleep(delay).await;
         let mut known = self.state().topics.clone();
         known.retain(|topic, _| topics.contains(topic));
         Ok(KnownTopics::with_partition_counts(&known))

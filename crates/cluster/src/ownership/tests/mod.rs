@@ -2,6 +2,7 @@
 //! with paused time.
 
 mod access;
+mod bursts;
 mod deleting;
 mod failing;
 mod fake;

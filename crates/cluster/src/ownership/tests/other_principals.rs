@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns a request of a principal with all rights for topics and groups.
-fn request_of(principal: &str) -> RoutedRequest {
+pub(super) fn request_of(principal: &str) -> RoutedRequest {
     let rights = "read = [\"*\"]\ngroups = [\"*\"]";
     RoutedRequest::from_client(Caller::for_tests(principal, rights))
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::client::MAX_RESPONSE_BYTES;
-use super::schemas::MAX_REFERENCE_BYTES;
+use super::references::MAX_REFERENCE_BYTES;
 use crate::WorkerConfig;
 
 /// The settings that say how to reach the schema registry, and how long its schemas are cached.

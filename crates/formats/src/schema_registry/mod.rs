@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   producers, sessions ──▶ schemas.rs   finds, compiles and registers schemas
-//!                              ├─ cache.rs     compiled schemas, within a number of bytes
-//!                              ├─ sharing.rs   one task for all callers
+//!                              ├─ cache.rs        compiled schemas, within a number of bytes
+//!                              ├─ references.rs   the schemas that a schema references
+//!                              ├─ sharing.rs      one task for all callers
 //!                           client.rs    HTTP: addresses in turn, credentials, timeouts
 //! ```
 //!
@@ -14,6 +15,7 @@ mod client;
 mod config;
 mod documents;
 mod metrics;
+mod references;
 mod schemas;
 mod sharing;
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Caches the schemas of the schema registry.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +16,9 @@ use tokio::time::{Instant, timeout_at};
 use super::cache::SchemaCache;
 use super::client::SchemaRegistryClient;
 use super::config::SchemaRegistryConfig;
-use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
+use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery};
 use super::metrics::SchemaRegistryMetrics;
+use super::references::{context_of, fetch_references};
 use super::sharing::{Callers, SharedTasks};
 use crate::Error;
 use crate::schema::{
@@ -27,10 +27,6 @@ use crate::schema::{
 };
 use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
 
-/// The maximum number of schemas that one schema may reference, directly or not.
-const MAX_REFERENCES: usize = 1000;
-/// The most bytes in the texts of these schemas.
-pub(super) const MAX_REFERENCE_BYTES: usize = 4 << 20;
 /// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one.
 const SMALL_CACHE_DIVISOR: u64 = 64;
 /// What an entry of a small cache needs, besides its subject.
@@ -626,7 +622,7 @@ impl CachedSchemaRegistry {
             text: document.schema,
             references: document.references.unwrap_or_default(),
         };
-        let documents = (inner.fetch_references(&subject, definition, schema_type)).await?;
+        let documents = fetch_references(&inner.client, &subject, definition, schema_type).await?;
         let source = inner.source(schema_type, documents);
         let (_permit, bytes) = if schema_type.is_compiled_in_node() {
             let permit = self.acquire_worker_unless(&source, abandoned).await?;
@@ -679,7 +675,7 @@ impl CachedSchemaRegistry {
         check_subject(&new.subject)?;
         let schema_type = schema_type(new.format)?;
         let documents =
-            (inner.fetch_references(&new.subject, new.schema.clone(), schema_type)).await?;
+            fetch_references(&inner.client, &new.subject, new.schema.clone(), schema_type).await?;
         let source = inner.source(schema_type, documents);
         let permit = self
             .acquire_worker_unless(&source, callers.closed())
@@ -826,102 +822,6 @@ impl CachedSchemaRegistryInner {
     async fn is_unreported(&self, id: Option<SchemaId>) -> bool {
         self.reported.entry(id).or_insert(()).await.is_fresh()
     }
-
-    /// Returns a schema and all that it references, the nearest first. A reference without a context
-    /// means the context of the subject that has it.
-    ///
-    /// Avro uses only the first reference with a name, depth first. So the others are not fetched.
-    async fn fetch_references(
-        &self,
-        subject: &str,
-        mut schema: SchemaDefinition,
-        schema_type: &SchemaType,
-    ) -> Result<Vec<Document>, SchemaError> {
-        let mut bytes = 0;
-        let mut count = |more: usize| {
-            bytes += more;
-            let reason = || format!("its references have more than {MAX_REFERENCE_BYTES} bytes");
-            (bytes <= MAX_REFERENCE_BYTES)
-                .then_some(())
-                .ok_or_else(|| SchemaError::Unusable(reason()))
-        };
-        let mut documents = BTreeMap::new();
-        let mut positions = HashMap::new();
-        let mut at = 0;
-        let mut waiting = VecDeque::new();
-        let is_by_name = schema_type.format == Format::Avro;
-        let mut current = SchemaReference {
-            name: String::new(),
-            subject: subject.to_owned(),
-            version: 0,
-        };
-        loop {
-            let context = context_of(&current.subject).unwrap_or_default();
-            let mut references = Vec::new();
-            for mut reference in schema.references {
-                if context_of(&reference.subject).is_none() {
-                    reference.subject.insert_str(0, context);
-                }
-                count(size_of_val(&reference) + reference.name.len() + reference.subject.len())?;
-                let next = positions.len() + 1;
-                let version = (!is_by_name).then(|| (reference.subject.clone(), reference.version));
-                let position = positions.entry((reference.name.clone(), version));
-                references.push((*position.or_insert(next), reference));
-                if positions.len() > MAX_REFERENCES {
-                    let reason = format!("it references more than {MAX_REFERENCES} schemas");
-                    return Err(SchemaError::Unusable(reason));
-                }
-            }
-            let document = Document {
-                name: current.name,
-                version: current.version,
-                text: schema.text,
-                references: references.iter().map(|(position, _)| *position).collect(),
-            };
-            documents.insert(at, document);
-            let added = references.len();
-            waiting.extend(references);
-            if is_by_name {
-                waiting.rotate_right(added);
-            }
-            let next = std::iter::from_fn(|| waiting.pop_front())
-                .find(|(position, _)| !documents.contains_key(position));
-            let Some(next) = next else {
-                return Ok(documents.into_values().collect());
-            };
-            (at, current) = next;
-            schema = self.fetch_reference(&current, schema_type).await?;
-            count(schema.text.len())?;
-        }
-    }
-
-    async fn fetch_reference(
-        &self,
-        SchemaReference {
-            subject, version, ..
-        }: &SchemaReference,
-        schema_type: &SchemaType,
-    ) -> Result<SchemaDefinition, SchemaError> {
-        let response = self.client.get_even_if_deleted(subject, *version).await;
-        let response = response.map_err(|error| match error {
-            SchemaError::NotFound => SchemaError::Unusable(shorten(format!(
-                "it references version {version} of {subject}, which does not exist"
-            ))),
-            SchemaError::Unusable(reason) => {
-                SchemaError::Unusable(shorten(format!("it references {subject}, and {reason}")))
-            }
-            error @ (SchemaError::Unavailable(_) | SchemaError::TooSlow) => error,
-        })?;
-        let found_type = response.type_name();
-        if found_type != schema_type.registry_name {
-            let reason = format!("it references {subject}, and its type is {found_type}");
-            return Err(SchemaError::Unusable(shorten(reason)));
-        }
-        Ok(SchemaDefinition {
-            text: response.schema,
-            references: response.references.unwrap_or_default(),
-        })
-    }
 }
 
 fn schema_type(format: Format) -> Result<&'static SchemaType, SchemaError> {
@@ -931,12 +831,6 @@ fn schema_type(format: Format) -> Result<&'static SchemaType, SchemaError> {
 
 fn unavailable(reason: &str) -> SchemaError {
     SchemaError::Unavailable(reason.to_owned())
-}
-
-/// Returns the context with which a subject begins, such as `:.staging:`.
-fn context_of(subject: &str) -> Option<&str> {
-    let name = subject.strip_prefix(":.").or(subject.strip_prefix(":*"))?;
-    Some(name.find(':').map_or(subject, |end| &subject[..end + 3]))
 }
 
 fn check_subject(subject: &str) -> Result<(), SchemaError> {

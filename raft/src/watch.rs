@@ -82,6 +82,11 @@ impl Watchers {
         let receiver = match sessions.get(id) {
             Some(sender) => sender.subscribe(),
             None => {
+                // Unused entries go before the map grows, so its size follows the number of waiting
+                // requests.
+                if sessions.len() == sessions.capacity() {
+                    sessions.retain(|_, sender| !sender.is_closed());
+                }
                 let (sender, receiver) = watch::channel(current());
                 sessions.insert(id.clone(), sender);
                 receiver
@@ -96,10 +101,7 @@ impl Watchers {
             return;
         }
         {
-            let mut sessions = self.sessions.lock();
-            // Entries without a watch are removed here. So the map is not larger than the number of
-            // waiting requests.
-            sessions.retain(|_, sender| sender.receiver_count() > 0);
+            let sessions = self.sessions.lock();
             for (id, view) in changed {
                 if let Some(sender) = sessions.get(&id) {
                     sender.send_replace(view);
@@ -153,5 +155,23 @@ impl Watchers {
         RegistryWatch {
             receiver: self.queue_change_count.subscribe(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_watches_in_use_are_kept_even_if_the_registry_never_changes() {
+        let watchers = Watchers::new();
+        let watched = ConsumerId::random();
+        let _in_use = watchers.watch(&watched, || None);
+        for _ in 0..1_000 {
+            watchers.watch(&ConsumerId::random(), || None);
+        }
+        let sessions = watchers.sessions.lock();
+        assert!(sessions.len() < 10);
+        assert!(sessions.contains_key(&watched));
     }
 }

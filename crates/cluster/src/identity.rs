@@ -74,6 +74,13 @@ impl NodeIdentity {
         }
     }
 
+    /// Waits until the lease has expired without being renewed.
+    pub async fn wait_for_lease_end(&self) {
+        while !self.remaining_lease().is_zero() {
+            tokio::time::sleep(self.remaining_lease()).await;
+        }
+    }
+
     /// Waits until the current incarnation reaches this phase.
     pub async fn wait_for_phase(&self, phase: NodePhase) {
         let mut status = self.status.clone();

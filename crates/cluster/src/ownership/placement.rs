@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_actors::SessionError;
+use sluice_raft::SessionWatch;
 use sluice_raft::placement::PlacementError;
 use sluice_runtime::{Admission, Capacity, Deadline, Headroom, Permit, Permits};
 use sluice_types::{ConsumerId, Limit, NodeId, PrincipalName};
-use tokio::time::timeout;
 use tracing::Span;
 
 use super::handover::is_node_draining;
@@ -30,52 +30,61 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many sessions a node places at a time, in all and for one principal.
-const MAX_TURNS: usize = 32;
-const MAX_TURNS_PER_PRINCIPAL: usize = 8;
+const MAX_TURNS: usize = 16;
+const MAX_TURNS_PER_PRINCIPAL: usize = 4;
 
-/// How long one subscribe can make others wait, for example if its node is frozen.
-const MAX_TURN_TIME: Duration = Duration::from_secs(2);
+/// How long one subscribe can make others wait, for example if its node has lost Kafka. With a
+/// shorter time, a node that is only slow would get sessions faster than it can start them.
+const MAX_TURN_TIME: Duration = Duration::from_secs(5);
+
+/// The result of waiting for a turn to place a session.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    Granted,
+    /// Another request has created the session, or this node has lost its lease.
+    Interrupted,
+}
 
 impl<H: SessionHost> SubscribeCall<H> {
     /// Waits until this node may place another session. A subscribe that was placed before, here or
     /// by the node that forwarded it, does not wait again.
-    pub(super) async fn wait_for_turn(&self) -> Result<(), Error> {
-        let pending = &self.core.pending_placements;
+    pub(super) async fn wait_for_turn(&self) -> Result<Turn, Error> {
+        let core = &self.core;
+        let pending = &core.pending_placements;
         if self.request.is_forwarded() || pending.contains(&self.id) {
-            return Ok(());
+            return Ok(Turn::Granted);
         }
         let principal = self.request.caller().sharing_principal().cloned();
+        let has_lease = !core.identity.remaining_lease().is_zero();
         // The other half is for the session to start.
         let max_wait = self.deadline.remaining() / 2;
-        let turn = tokio::select! {
-            turn = timeout(max_wait, pending.turns.acquire(Some(&principal))) => turn,
-            () = self.core.wait_until_stopped() => return Err(Error::ShuttingDown),
-        };
-        let turn = turn.map_err(|_| sluice_kafka::Error::LimitReached(Limit::NewSessions))?;
-        // The client may have subscribed through another node, and deleted that session already.
-        if self.client.is_closed() {
-            return Err(Error::OwnerUnavailable);
+        let mut session = core.registry.watch(&self.id);
+        tokio::select! {
+            biased;
+            () = core.wait_until_stopped() => Err(Error::ShuttingDown),
+            () = wait_until_created(&mut session) => Ok(Turn::Interrupted),
+            () = core.identity.wait_for_lease_end(), if has_lease => Ok(Turn::Interrupted),
+            permit = pending.turns.acquire(Some(&principal)) => {
+                self.hold_until_created(permit, session);
+                Ok(Turn::Granted)
+            }
+            () = self.client.closed() => Err(Error::OwnerUnavailable),
+            () = tokio::time::sleep(max_wait) => {
+                Err(sluice_kafka::Error::LimitReached(Limit::NewSessions).into())
+            }
         }
-        self.hold_until_created(turn);
-        Ok(())
     }
 
     /// Holds the turn in a task of its own, because this call ends when the subscribe is forwarded.
-    fn hold_until_created(&self, turn: Permit) {
-        let mut session = self.core.registry.watch(&self.id);
-        let created = async move {
-            while session.current().is_none() {
-                session.changed().await;
-            }
-        };
+    fn hold_until_created(&self, permit: Permit, mut session: SessionWatch) {
         let request = self.original_request.clone();
         self.core.spawn(Span::current(), async move {
             tokio::select! {
-                () = created => {}
+                () = wait_until_created(&mut session) => {}
                 () = request.wait_for_end() => {}
                 () = tokio::time::sleep(MAX_TURN_TIME) => {}
             }
-            drop(turn);
+            drop(permit);
         });
     }
 
@@ -194,6 +203,12 @@ impl<H: SessionHost> SubscribeCall<H> {
 
     fn is_avoided(&self, node: &NodeId) -> bool {
         self.request.avoided().any(|avoided| avoided == node)
+    }
+}
+
+async fn wait_until_created(session: &mut SessionWatch) {
+    while session.current().is_none() {
+        session.changed().await;
     }
 }
 

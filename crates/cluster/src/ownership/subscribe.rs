@@ -10,7 +10,7 @@ use sluice_actors::{ReadySession, ResumeFrom, SessionError};
 use sluice_raft::{Command, CommandOutcome, NewSession, SessionView};
 use sluice_runtime::{Admission, Deadline};
 use sluice_types::{Claim, ConsumerId, CreationStamp, KnownTopics, SessionSpec, TopicName};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -18,6 +18,7 @@ use super::core::{Core, PendingSubscribe, ReconcilePause};
 use super::deletion::RejoinToLeave;
 use super::host::{RunningSession, SessionHost};
 use super::locate::{LocalSession, locate, wait_for_move};
+use super::placement::Turn;
 use super::routed_request::RequestWatch;
 use super::session_tracker::BACKOFF;
 use super::{Error, RoutedRequest, SubscribeResult, deletion};
@@ -52,7 +53,7 @@ pub(super) async fn subscribe<H: SessionHost>(
     }
     let span = tracing::info_span!("subscribe", consumer_id = %id, group = %spec.group_id);
     // Dropped together with the future, which closes the channel.
-    let (client, _waits) = oneshot::channel();
+    let (client, _waits) = watch::channel(());
     let call = SubscribeCall {
         core: core.clone(),
         id,
@@ -91,7 +92,7 @@ pub(super) struct SubscribeCall<H: SessionHost> {
     pub(super) spec: SessionSpec,
     from: ResumeFrom,
     /// Closed when the client no longer waits for the response.
-    pub(super) client: oneshot::Sender<()>,
+    pub(super) client: watch::Sender<()>,
     pub(super) deadline: Deadline,
     assignment_timeout: Duration,
     pub(super) request: RoutedRequest,
@@ -173,8 +174,7 @@ impl<H: SessionHost> SubscribeCall<H> {
                     let caught_up = self.core.registry.catch_up().await;
                     caught_up.map_err(|_| Error::NoQuorum)?;
                 }
-                self.wait_for_turn().await?;
-                if self.core.registry.lookup(&self.id).is_some() {
+                if self.wait_for_turn().await? == Turn::Interrupted {
                     return Ok(SubscribeStep::Retry);
                 }
                 self.check_placement()?;

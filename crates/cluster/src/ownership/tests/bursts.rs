@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use sluice_types::Limit;
 
-use super::other_principals::request_of;
+use super::other_principals::{request_of, subscribe_as};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -45,10 +45,10 @@ async fn errors_of(subscribes: Vec<Subscribing>) -> Vec<Error> {
 async fn subscribes_that_wait_for_half_of_their_time_are_refused_and_create_nothing() {
     let node = node_with(kafka_responds_after(SECOND));
     let errors = errors_of(burst(&node, "shop", "orders", 200)).await;
-    // Eight in each of 15 seconds.
-    assert_eq!(node.registry.owned_count(&node.id), 120);
+    // Four in each of 15 seconds.
+    assert_eq!(node.registry.owned_count(&node.id), 60);
     let refusal = Error::from(sluice_kafka::Error::LimitReached(Limit::NewSessions));
-    assert_eq!(errors, vec![refusal; 80]);
+    assert_eq!(errors, vec![refusal; 140]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,11 +77,11 @@ async fn neither_a_failed_subscribe_nor_a_rebalancing_group_delays_the_next() {
 async fn subscribes_that_hang_delay_the_next_only_briefly() {
     let node = node_with(kafka_responds_after(60 * SECOND));
     let started_at = Instant::now();
-    burst(&node, "shop", "orders", 8);
+    burst(&node, "shop", "orders", 4);
     tokio::time::sleep(SECOND).await;
     node.host.set_behavior(FakeBehavior::default());
     assert_eq!(errors_of(burst(&node, "shop", "orders", 1)).await, []);
-    assert!(started_at.elapsed() < 3 * SECOND);
+    assert!(started_at.elapsed() < 6 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,5 +91,18 @@ async fn a_waiting_subscribe_whose_client_has_disconnected_creates_nothing() {
     tokio::time::sleep(SECOND / 2).await;
     subscribes.iter().for_each(JoinHandle::abort);
     tokio::time::sleep(10 * SECOND).await;
-    assert_eq!(node.host.openings(), 8);
+    assert_eq!(node.host.openings(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_subscribe_finds_the_session_that_another_node_has_placed() {
+    let node = node_with(kafka_responds_after(SECOND));
+    burst(&node, "shop", "orders", 200);
+    let started_at = Instant::now();
+    let request = request_of("shop");
+    let forwarded = RoutedRequest::from_other_node(request.caller().clone());
+    let waiting = tokio::spawn(subscribe_as(node.ownership.clone(), request));
+    let placed = tokio::spawn(subscribe_as(node.ownership.clone(), forwarded));
+    assert_eq!(errors_of(vec![waiting, placed]).await, []);
+    assert!(started_at.elapsed() < 2 * SECOND);
 }

@@ -9,7 +9,7 @@ pub(super) fn request_of(principal: &str) -> RoutedRequest {
 }
 
 /// Subscribes the session `c` for the principal of this request.
-async fn subscribe_as(
+pub(super) async fn subscribe_as(
     ownership: Ownership<FakeHost>,
     request: RoutedRequest,
 ) -> Result<SubscribeResult, Error> {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use reqwest::Method;
 use serde_json::json;
@@ -299,6 +300,23 @@ async fn a_session_whose_member_had_to_join_again_waits_for_a_majority() {
         "committed records do not come again"
     );
     client.delete(&id).await.expect(204);
+}
+
+#[tokio::test]
+async fn subscribes_that_wait_for_their_turn_do_not_report_a_lost_majority_as_overload() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let topic = create_topic(kafka, 1).await;
+    let client = cluster.client(0);
+    MajorityLoss::Killed.begin(&cluster, 0).await;
+    let subscribe = |_| {
+        let request = client.request(Method::POST, "/api/consumers/subscribe");
+        let request = request.header("x-request-timeout-ms", 15_000);
+        client.send(request.json(&spec(&topic, &json!({}))))
+    };
+    for subscribed in join_all((0..40).map(subscribe)).await {
+        subscribed.expect(503);
+    }
 }
 
 /// Without a majority, there can be no new owner.

@@ -293,6 +293,11 @@ impl<H: SessionHost> SubscribeCall<H> {
         let identity = self.request.caller().kafka_identity();
         let describing = host.describe_topics_with_ids(topics, &identity, self.deadline);
         let known_topics = describing.await?;
+        // The request may have waited for a thread beyond its deadline. A session that is created
+        // that late would only join its group, and be deleted again.
+        if self.deadline.remaining().is_zero() {
+            return Err(sluice_kafka::Error::KafkaTimeout.into());
+        }
         let missing: Vec<TopicName> = topics
             .iter()
             .filter(|topic| known_topics.partition_count(topic).is_none())

@@ -106,3 +106,12 @@ async fn a_waiting_subscribe_finds_the_session_that_another_node_has_placed() {
     assert_eq!(errors_of(vec![waiting, placed]).await, []);
     assert!(started_at.elapsed() < 2 * SECOND);
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_session_is_created_after_its_subscribe_has_timed_out() {
+    let node = node_with(kafka_responds_after(40 * SECOND));
+    let errors = errors_of(burst(&node, "shop", "orders", 1)).await;
+    assert_eq!(errors.len(), 1);
+    tokio::time::sleep(20 * SECOND).await;
+    assert_eq!(node.host.openings(), 0);
+}

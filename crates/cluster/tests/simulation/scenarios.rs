@@ -207,7 +207,7 @@ pub(crate) fn restart_of_all_nodes() {
 pub(crate) fn stop_of_the_only_node() {
     let mut cluster = start_nodes(1, Tolerance::Downtime);
     recover(&mut cluster);
-    cluster.call(0, Node::stop);
+    shut_down(&mut cluster, 0);
     end(&mut cluster, Fault::Stop, 0);
     recover(&mut cluster);
 }
@@ -263,7 +263,7 @@ pub(crate) fn administration() {
     clients().entry_nodes.remove(&number);
     let is_graceful = choose_by_seed(&[true, false]);
     if is_graceful {
-        cluster.call(number, Node::stop);
+        shut_down(cluster, number);
     }
     cluster.kill(number);
     cluster.run_until(ms(15_000), || {
@@ -504,9 +504,19 @@ fn stop(cluster: &mut Cluster, numbers: Range<usize>) {
         clients().entry_nodes.remove(&number);
         begin(cluster, Fault::Stop, number);
     }
-    let has_ended = |it| require(node(it).is_none(), format!("n{it} still runs"));
     cluster.run_until(ms(10_000), || numbers.clone().try_for_each(has_ended));
     numbers.for_each(|number| owns_nothing(number).unwrap());
+}
+
+/// Sends SIGTERM to a node, and waits until only its volume is left to close. A real thread does
+/// that, so [`Cluster::kill`] waits for it, and no simulated time passes.
+fn shut_down(cluster: &mut Cluster, number: usize) {
+    begin(cluster, Fault::Stop, number);
+    cluster.run_until(ms(30_000), || has_ended(number));
+}
+
+fn has_ended(number: usize) -> Result<(), String> {
+    require(node(number).is_none(), format!("n{number} still runs"))
 }
 
 fn wait_for_share(cluster: &mut Cluster, number: usize) {

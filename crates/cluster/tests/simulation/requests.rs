@@ -13,7 +13,7 @@ use sluice_cluster::operations::{
 };
 use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest, SessionLeft};
 use sluice_raft::SessionView;
-use sluice_types::{ConsumerId, Epoch, SessionSpec};
+use sluice_types::{ConsumerId, Epoch, Limit, SessionSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -69,7 +69,7 @@ pub(crate) type Response = Result<i64, Failure>;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        use sluice_kafka::Error::{KafkaTimeout, OutcomeUnknown};
+        use sluice_kafka::Error::{KafkaTimeout, LimitReached, OutcomeUnknown};
         match error {
             Error::ConsumerNotFound => Self::NotFound,
             Error::Misdirected { epoch } => Self::Misdirected(epoch),
@@ -78,7 +78,8 @@ impl From<Error> for Failure {
             Error::Session(SessionError::Kafka(OutcomeUnknown(_))) => Self::OutcomeUnknown,
             Error::OwnerUnavailable
             | Error::Session(
-                SessionError::Kafka(KafkaTimeout) | SessionError::HandoverInProgress,
+                SessionError::Kafka(KafkaTimeout | LimitReached(Limit::NewSessions))
+                | SessionError::HandoverInProgress,
             ) => Self::Unavailable,
             error => panic!("no request may end with {error:?}"),
         }

@@ -229,7 +229,11 @@ impl Traffic {
         .await;
         let committed = kafka.committed(group, &self.topic).await;
         let committed = committed.expect("Kafka responds");
-        let text = self.checker.report_violations(&contract, &ends, &committed);
+        // A long history takes seconds to check. On the test's thread, that time would count as
+        // response time for the open requests of other groups.
+        let check = move || self.checker.report_violations(&contract, &ends, &committed);
+        let text = tokio::task::spawn_blocking(check).await;
+        let text = text.expect("the checker does not panic");
         assert!(text.is_none(), "{}", text.unwrap_or_default());
     }
 

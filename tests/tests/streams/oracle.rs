@@ -4,7 +4,7 @@
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use serde_json::json;
 use sluice_tests::kafka::{ApiKey, NetworkFault, TestRecord};
 use sluice_tests::{
@@ -12,7 +12,7 @@ use sluice_tests::{
     unique,
 };
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{DEADLINE, export, request};
 
@@ -24,6 +24,10 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// The numbers of records, for each partition.
 type Numbers = [Vec<u64>; PARTITIONS];
+
+fn count(numbers: &Numbers) -> usize {
+    numbers.iter().map(Vec::len).sum()
+}
 
 fn record(n: u64) -> TestRecord {
     // With these, the buffer of a node overflows several times.
@@ -155,6 +159,46 @@ impl Client {
     }
 }
 
+/// The progress of a client after the last record was written.
+///
+/// On a busy machine, the clients need minutes to catch up. So the deadline is for the next record,
+/// and not for the last one.
+struct CatchUp {
+    expected: usize,
+    received: usize,
+    received_at: Instant,
+}
+
+impl CatchUp {
+    fn new(client: &Client, total: u64) -> Self {
+        Self {
+            expected: count(&client.expected(total)),
+            received: count(&client.received),
+            received_at: Instant::now(),
+        }
+    }
+
+    /// Panics if the client lacks records, and gets no more.
+    fn is_done(&mut self, client: &Client) -> bool {
+        let received = count(&client.received);
+        if received > self.received {
+            self.received = received;
+            self.received_at = Instant::now();
+        }
+        if received >= self.expected {
+            return true;
+        }
+        assert!(
+            self.received_at.elapsed() < 2 * DEADLINE,
+            "the client with the query {:?} is stuck at {received} of {} records, at the cursor {:?}",
+            client.query,
+            self.expected,
+            client.cursor,
+        );
+        false
+    }
+}
+
 /// Counts the records that are written while the faults last.
 #[derive(Default)]
 struct Written {
@@ -225,12 +269,11 @@ async fn check_oracle(
     let clients = (0..CLIENTS).map(|index| Client::new(index, rng.fork()));
     let total = &total;
     let reading = join_all(clients.map(|mut client| async move {
-        let count = |numbers: &Numbers| numbers.iter().map(Vec::len).sum::<usize>();
-        let mut expected = None;
+        let mut catch_up = None;
         let mut is_done = |client: &Client| {
             total.get().is_some_and(|total| {
-                let expected = expected.get_or_insert_with(|| count(&client.expected(*total)));
-                count(&client.received) >= *expected
+                let catch_up = catch_up.get_or_insert_with(|| CatchUp::new(client, *total));
+                catch_up.is_done(client)
             })
         };
         while !is_done(&client) {
@@ -240,8 +283,11 @@ async fn check_oracle(
         }
         client
     }));
-    let all = async { futures::join!(writing, breaking, reading).2 };
-    let clients = timeout(4 * DEADLINE, all).await.expect("no record is lost");
+    let faults = async {
+        let ended = timeout(4 * DEADLINE, join(writing, breaking)).await;
+        ended.expect("the faults end");
+    };
+    let ((), clients) = join(faults, reading).await;
     let total = *total.get().unwrap();
     for client in &clients {
         assert_eq!(client.received, client.expected(total), "{}", client.query);

@@ -66,7 +66,7 @@ soak-simulation: ## simulate a cluster with 1,000 seeds
 	SLUICE_SIMULATIONS=1000 $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation
 
 soak-faults: ## run each short test of failover with random faults for SLUICE_FAULT_MINUTES, by default 10
-	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) failover::random_faults
+	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) --include-ignored failover::random_faults --skip random_faults::soak::
 
 soak-contract: ## as contract, and try the limits of every field
 	$(MAKE) contract ARGS=--long

@@ -161,8 +161,8 @@ impl Client {
 
 /// The progress of a client after the last record was written.
 ///
-/// On a busy machine, the clients need minutes to catch up. So the deadline is for the next record,
-/// and not for the last one.
+/// On a busy machine, the clients need minutes to catch up. A deadline for the next record tells
+/// a client that is stuck from one that is slow.
 struct CatchUp {
     expected: usize,
     received: usize,
@@ -287,7 +287,8 @@ async fn check_oracle(
         let ended = timeout(4 * DEADLINE, join(writing, breaking)).await;
         ended.expect("the faults end");
     };
-    let ((), clients) = join(faults, reading).await;
+    let ((), clients) = join(faults, timeout(10 * DEADLINE, reading)).await;
+    let clients = clients.expect("the clients catch up");
     let total = *total.get().unwrap();
     for client in &clients {
         assert_eq!(client.received, client.expected(total), "{}", client.query);

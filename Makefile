@@ -171,7 +171,7 @@ pictures: ## as console and readme, and replace their pictures in docs/images (D
 	cp .cache/pictures/message-light-laptop.png docs/images/console-queue.png
 	$(MAKE) readme ARGS="--picture docs/images/shop.png"
 
-stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
+stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Node, Go; Debian: chromium nginx-light)
 	$(TOOLS)/python/bin/python tests/checks/check-stream-clients $(ARGS)
 
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry

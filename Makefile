@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -25,10 +25,10 @@ help:
 help-all: ### also list the single checks, and what each needs
 	$(call describe,\#+)
 
-verify: fmt lint links logs deny clippy doc ### check format, lints, links and dependencies
+verify: fmt lint links logs deny features clippy doc ### check format, lints, links and dependencies
 
 fix: $(LINTERS) ### format the code, and apply the linters' fixes
-	$(CARGO) clippy --profile test --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(RUFF) check --no-cache --fix-only
 	$(RUFF) format --no-cache
@@ -101,7 +101,7 @@ bench-compare: ## measure whether this tree is faster or slower than the commit 
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
 
 bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
-	$(CARGO) build --release --locked --bin sluice
+	$(CARGO) build --release --locked --package sluice-node
 	$(TOOLS)/serializers/bin/python tests/checks/check-serializers --records 20000 --sluice target/release/sluice
 
 bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
@@ -112,7 +112,7 @@ chart: $(TOOLS)/go $(TOOLS)/python ### check the Helm chart
 	$(TOOLS)/python/bin/python tests/checks/check-chart $(ARGS)
 
 chart-config: $(TOOLS)/go $(TOOLS)/python ## as chart, and let the node check the configuration files
-	$(CARGO) build-tested --locked --bin sluice
+	$(CARGO) build --locked --bin sluice
 	$(TOOLS)/python/bin/python tests/checks/check-chart --sluice $(DEBUG)/sluice
 
 image-lint: $(TOOLS)/python ## check the Dockerfile with hadolint
@@ -234,18 +234,20 @@ lint: $(LINTERS) ## lint all code but Rust: console, clients, examples, scripts 
 	go vet -C tests/checks/push ./...
 	go vet -C tests/checks/stream-clients ./...
 
-# With the profile of the tests, these two reuse their macros and librdkafka.
 clippy:
-	$(CARGO) clippy --profile test --workspace --all-targets --locked -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --profile test --workspace --no-deps --locked
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --locked
 
 deny: $(TOOLS)/python ## check licences, dependency rules and sources (Python 3)
 	$(TOOLS)/python/bin/cargo-deny --locked check bans licenses sources
 
 deny-advisories: $(TOOLS)/python ## check for known vulnerabilities; downloads the advisory database
 	$(TOOLS)/python/bin/cargo-deny --locked check advisories
+
+features:
+	.ci/check-features
 
 logs:
 	.ci/check-logs

@@ -41,8 +41,6 @@ jobs:
       options: --init
     env:
       RUSTUP_TOOLCHAIN: 1.95.0
-      CARGO_INCREMENTAL: 0
-      CARGO_PROFILE_TEST_DEBUG: false
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -224,7 +224,7 @@ def tail(log, lines):
 @functools.cache
 def build():
     """Builds the programs as the tests do, and returns their folder."""
-    command = "cargo build-tested --locked --bin sluice --bin harness"
+    command = "cargo build --workspace --locked --bin sluice --bin harness"
     if subprocess.run(command.split(), cwd=ROOT, check=False).returncode != 0:
         raise Failure(f"{command} failed")
     metadata = run(["cargo", "metadata", "--no-deps", "--locked", "--format-version", "1"])

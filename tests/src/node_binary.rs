@@ -38,11 +38,13 @@ pub fn build_node(source: &Path, target_dir: &Path) -> Result<PathBuf, Error> {
             build.env_remove(name);
         }
     }
-    // Tests reuse what they have compiled. Benchmarks measure the program that users build.
-    match workspace::profile().as_str() {
-        "test" => build.arg("build-tested"),
-        profile => build.args(["build", "--profile", profile]),
-    };
+    let profile = workspace::profile();
+    build.args(["build", "--profile", &profile]);
+    // Tests reuse what they have compiled. Benchmarks measure the program that we ship, which lacks
+    // the features of `crates/test-features`.
+    if profile != "dev" {
+        build.args(["--package", "sluice-node"]);
+    }
     let output = build
         .args(["--locked", "--bin", "sluice"])
         .arg("--message-format=json-render-diagnostics")

@@ -24,7 +24,7 @@ pub fn target_dir() -> PathBuf {
         .unwrap_or_else(|| root().join("target"))
 }
 
-/// Returns the cargo profile that this process was built with. `dev` counts as `test`, because both
+/// Returns the cargo profile that this process was built with. `test` counts as `dev`, because both
 /// have the same folder.
 pub(crate) fn profile() -> String {
     // target[/triple]/<profile>/deps/<test> or target[/triple]/<profile>/<binary>
@@ -40,7 +40,7 @@ pub(crate) fn profile() -> String {
         .and_then(Path::file_name)
         .map(|name| name.to_string_lossy().into_owned());
     match folder.as_deref() {
-        None | Some("debug") => "test".to_owned(),
+        None | Some("debug") => "dev".to_owned(),
         Some(other) => other.to_owned(),
     }
 }

@@ -11,10 +11,12 @@ use serde_json::Value;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const OWN_FILES: [&str; 6] = [
+const OWN_FILES: [&str; 8] = [
     "broker_list.c",
     "fair_fetch.c",
     "fair_fetch.h",
+    "produce_request.c",
+    "produce_request.h",
     "request.c",
     "send_queue.c",
     "send_queue.h",

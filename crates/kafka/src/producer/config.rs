@@ -52,6 +52,9 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     ("reconnect.backoff.ms", "50"),
     ("reconnect.backoff.max.ms", "1000"),
     ("socket.timeout.ms", "10000"),
+    // How long a broker waits for the replicas. It then responds for each partition of the request,
+    // in time before the socket's timeout, which would leave all their results unknown.
+    ("request.timeout.ms", "5000"),
     ("socket.keepalive.enable", "true"),
     ("log.connection.close", "false"),
     ("enable.metrics.push", "false"),

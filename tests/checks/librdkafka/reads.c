@@ -1,37 +1,21 @@
-/* Takes our changes to librdkafka through random faults on its mock cluster: faults SEED SECONDS.
+/* Takes our changes to librdkafka's consumer through random faults: reads SEED SECONDS.
  *
- * Each round has its own seed and cluster:
+ * A round has these steps:
  *
  *   faults --> repair --> all catch up --> faults --> all close
  *
- * It fails if a consumer skips or repeats an offset, does not catch up, or does not close. A seed
- * determines the faults, but not the timing of the threads.
+ * It fails if a consumer skips or repeats an offset, does not catch up, or does not close.
  */
 
-#include <signal.h>
-#include <stdatomic.h>
-#include <stdbool.h>
-#include <stdint.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/time.h>
-#include <time.h>
-#include <unistd.h>
 
-#include "rdkafka.h"
-#include "rdkafka_mock.h"
-#include "rdkafka_protocol.h"
+#include "rounds.h"
 
 #define TOPIC "orders"
 #define BROKERS 12
 #define PARTITIONS 6
 #define CONSUMERS 4
-/* How long anything may take that must succeed. */
-#define TIMEOUT_S 90
 #define LARGE_RECORD 1200000
-
-#define FAIL(...) (fprintf(stderr, __VA_ARGS__), fprintf(stderr, " (seed %u)\n", seed), abort())
 
 /* See crates/kafka/src/client/ffi. */
 void sluice_open(rd_kafka_queue_t *queue);
@@ -49,8 +33,6 @@ static struct consumer {
         bool is_slow;
 } consumers[CONSUMERS];
 
-static unsigned seed, random_state;
-static rd_kafka_mock_cluster_t *cluster;
 static rd_kafka_t *producer;
 /* Gets the results of admin requests, which nobody reads. */
 static rd_kafka_queue_t *results[CONSUMERS];
@@ -58,17 +40,6 @@ static int64_t ends[PARTITIONS], records_read;
 static bool is_down[BROKERS + 1];
 static int descriptor_limit = INT32_MAX;
 static atomic_int wall_clock_ahead_s;
-
-static int pick(int count) {
-        return rand_r(&random_state) % count;
-}
-
-static double now(void) {
-        struct timespec time;
-
-        clock_gettime(CLOCK_MONOTONIC, &time);
-        return time.tv_sec + time.tv_nsec / 1e9;
-}
 
 /* Replaces the C library's function. For the kernel, a time that is ahead has been set back. */
 int gettimeofday(struct timeval *restrict result, void *restrict zone) {
@@ -79,38 +50,11 @@ int gettimeofday(struct timeval *restrict result, void *restrict zone) {
         return 0;
 }
 
-static void on_alarm(int signal) {
-        FAIL("a call to librdkafka does not return");
-}
-
 /* Clients */
 
 static void on_delivery(rd_kafka_t *rk, const rd_kafka_message_t *record, void *opaque) {
         if (!record->err && record->offset >= ends[record->partition])
                 ends[record->partition] = record->offset + 1;
-}
-
-/* `properties` has names and values in turn, and ends with NULL. */
-static rd_kafka_t *new_client(rd_kafka_type_t type, const char *const *properties) {
-        rd_kafka_conf_t *conf = rd_kafka_conf_new();
-        char error[512];
-        rd_kafka_t *rk;
-
-        rd_kafka_conf_set(conf, "log_level", "2", NULL, 0);
-        rd_kafka_conf_set(conf, "reconnect.backoff.ms", "50", NULL, 0);
-        rd_kafka_conf_set(conf, "reconnect.backoff.max.ms", "1000", NULL, 0);
-        rd_kafka_conf_set(conf, "socket.timeout.ms", "3000", NULL, 0);
-        rd_kafka_conf_set(conf, "topic.metadata.refresh.interval.ms", "2000", NULL, 0);
-        if (cluster)
-                rd_kafka_conf_set(conf, "bootstrap.servers", rd_kafka_mock_cluster_bootstraps(cluster), NULL, 0);
-        for (; *properties; properties += 2)
-                if (rd_kafka_conf_set(conf, properties[0], properties[1], error, sizeof(error)))
-                        FAIL("%s", error);
-        if (type == RD_KAFKA_PRODUCER)
-                rd_kafka_conf_set_dr_msg_cb(conf, on_delivery);
-        if (!(rk = rd_kafka_new(type, conf, error, sizeof(error))))
-                FAIL("%s", error);
-        return rk;
 }
 
 static rd_kafka_topic_partition_list_t *position_of(struct consumer *consumer, int partition) {
@@ -154,12 +98,13 @@ static void seek(struct consumer *consumer, int partition, int64_t offset) {
 }
 
 static void open_consumer(struct consumer *consumer) {
-        consumer->rk = new_client(
-            RD_KAFKA_CONSUMER,
+        rd_kafka_conf_t *conf = new_conf(
             (const char *[]){"group.id", "unused", "enable.auto.commit", "false", "auto.offset.reset", "error",
                              "queued.max.messages.kbytes", pick(2) ? "64" : "4096", "fetch.wait.max.ms", "50",
                              "fetch.queue.backoff.ms", "5", "fetch.error.backoff.ms", "100",
                              "coordinator.query.interval.ms", "2000", NULL});
+
+        consumer->rk = new_client(RD_KAFKA_CONSUMER, conf);
         rd_kafka_poll_set_consumer(consumer->rk);
         consumer->queue               = rd_kafka_queue_get_consumer(consumer->rk);
         results[consumer - consumers] = rd_kafka_queue_new(consumer->rk);
@@ -314,31 +259,27 @@ static void repair(void) {
 
 /* Checks */
 
-#define AWAIT(condition, ...)                                                                      \
-        for (const double end = now() + TIMEOUT_S; !(condition); step(2000))                       \
-                if (now() > end)                                                                   \
-        FAIL(__VA_ARGS__)
-
 static void catch_up(void) {
         for (int p = 0; p < PARTITIONS; p++)
                 write_records(p, 1, 20);
-        AWAIT(rd_kafka_outq_len(producer) == 0, "the producer has stalled");
+        AWAIT(rd_kafka_outq_len(producer) == 0, step(2000), "the producer has stalled");
         for (int c = 0; c < CONSUMERS; c++)
                 for (int p = 0; p < PARTITIONS; p++)
-                        AWAIT(consumers[c].next[p] >= ends[p], "partition %d has stalled at %ld of %ld", p,
-                              (long)consumers[c].next[p], (long)ends[p]);
+                        AWAIT(consumers[c].next[p] >= ends[p], step(2000),
+                              "partition %d has stalled at %ld of %ld", p, (long)consumers[c].next[p],
+                              (long)ends[p]);
 }
 
 static void run_round(void) {
         static const char *const codecs[] = {"gzip", "snappy", "lz4", "zstd"};
-        rd_kafka_t *host                  = new_client(RD_KAFKA_PRODUCER, (const char *[]){NULL});
+        rd_kafka_conf_t *conf;
 
-        random_state = seed;
-        cluster      = rd_kafka_mock_cluster_new(host, BROKERS);
+        start_cluster(BROKERS);
         rd_kafka_mock_topic_create(cluster, TOPIC, PARTITIONS, 1);
-        producer = new_client(RD_KAFKA_PRODUCER,
-                              (const char *[]){"compression.codec", codecs[seed % 4], "batch.size", "2000000",
-                                               "message.max.bytes", "2000000", "linger.ms", "20", NULL});
+        conf = new_conf((const char *[]){"compression.codec", codecs[seed % 4], "batch.size", "2000000",
+                                         "message.max.bytes", "2000000", "linger.ms", "20", NULL});
+        rd_kafka_conf_set_dr_msg_cb(conf, on_delivery);
+        producer = new_client(RD_KAFKA_PRODUCER, conf);
         memset(ends, 0, sizeof(ends));
         for (int c = 0; c < CONSUMERS; c++) {
                 memset(consumers[c].next, 0, sizeof(consumers[c].next));
@@ -355,28 +296,13 @@ static void run_round(void) {
                 close_consumer(&consumers[c]);
         rd_kafka_purge(producer, RD_KAFKA_PURGE_F_QUEUE | RD_KAFKA_PURGE_F_INFLIGHT);
         rd_kafka_destroy(producer);
-        rd_kafka_mock_cluster_destroy(cluster);
-        cluster = NULL;
-        rd_kafka_destroy(host);
+        stop_cluster();
         memset(is_down, 0, sizeof(is_down));
         sluice_limit_descriptors(descriptor_limit = INT32_MAX);
 }
 
 int main(int argc, char **argv) {
-        double end;
-
-        if (argc != 3) {
-                fprintf(stderr, "usage: %s SEED SECONDS\n", argv[0]);
-                return 2;
-        }
-        seed = strtoul(argv[1], NULL, 10);
-        end  = now() + atof(argv[2]);
-        signal(SIGALRM, on_alarm);
-        do {
-                fprintf(stderr, "seed %u\n", seed);
-                run_round();
-                seed++;
-        } while (now() < end);
+        run_rounds(argc, argv, run_round);
         printf("%ld records without a gap or a stall\n", (long)records_read);
         return 0;
 }

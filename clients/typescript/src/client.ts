@@ -3,6 +3,7 @@ import { Http } from "./http.js";
 import * as rules from "./options.js";
 import { Producer } from "./producer.js";
 import { placeOf } from "./records.js";
+import { setTimeout } from "./runtime.js";
 import { Session } from "./session.js";
 import { Stop, setBySignals } from "./stop.js";
 import { follow } from "./stream.js";

@@ -6,7 +6,7 @@
  */
 
 import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
-import { isWorkerd } from "./runtime.js";
+import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
 import { chooseTransport, type Exchange, type OpenResponse, type Transport } from "./transport.js";
 import type { ClientOptions, Json } from "./types.js";
 

@@ -5,7 +5,7 @@ import { describe, SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
 import { RecordSender } from "./record-sender.js";
 import { encodeAll, orderingKeys } from "./records.js";
-import { isWorkerd } from "./runtime.js";
+import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
 import type { Sender } from "./sender.js";
 import { activeContext, traceHeaders } from "./trace.js";
 import { TransactionSender, type Writer } from "./transaction-sender.js";

@@ -12,6 +12,13 @@ export const nodeProcess: Json = !isWorkerd && globals.process?.versions?.node ?
 
 export const isNode = Boolean(nodeProcess) && !globals.Bun && !globals.Deno;
 
+/**
+ * The timers from before any test has mocked them. Requests take real time, so a mocked clock that stands still would
+ * block the library, and one that jumps would end its requests.
+ */
+export const { setTimeout, clearTimeout } = globalThis;
+const { setImmediate } = globals;
+
 /** Returns the name of this machine without its domain. */
 export function hostName(): string {
   try {
@@ -26,7 +33,5 @@ export function hostName(): string {
 
 /** Lets other work that is ready run first, so that it can join the next request. It does not wait for a timer. */
 export function nextTurn(): Promise<void> {
-  return nodeProcess && globals.setImmediate
-    ? new Promise((resolve) => globals.setImmediate(resolve))
-    : Promise.resolve();
+  return nodeProcess && setImmediate ? new Promise((resolve) => setImmediate(resolve)) : Promise.resolve();
 }

@@ -3,7 +3,7 @@
 import type { Call } from "./call.js";
 import type { Http, Request } from "./http.js";
 import type { OrderingKey } from "./records.js";
-import { nextTurn } from "./runtime.js";
+import { clearTimeout, nextTurn, setTimeout } from "./runtime.js";
 import { inContextOf } from "./trace.js";
 import type { Json } from "./types.js";
 

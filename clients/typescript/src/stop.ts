@@ -1,6 +1,6 @@
 /** Ends consumers, workers and streams gracefully, on request or after SIGINT and SIGTERM. */
 
-import { nodeProcess } from "./runtime.js";
+import { clearTimeout, nodeProcess, setTimeout } from "./runtime.js";
 import type { Json } from "./types.js";
 
 // `timeout`, and launchers that forward Ctrl-C, deliver one signal twice.

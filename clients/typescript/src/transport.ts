@@ -1,6 +1,6 @@
 /** Makes one HTTP exchange: with `node:http` in Node, where `fetch` needs twice the CPU time, and else with `fetch`. */
 
-import { isNode, nodeProcess } from "./runtime.js";
+import { clearTimeout, isNode, nodeProcess, setTimeout } from "./runtime.js";
 import type { Json } from "./types.js";
 
 /** The same as in Node's `fetch`. */

@@ -13,7 +13,7 @@ import {
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
 import { type Action, type ReceiptResult, ReceiptSender } from "./receipts.js";
 import { decode, nameOf } from "./records.js";
-import { hostName, nextTurn, nodeProcess } from "./runtime.js";
+import { clearTimeout, hostName, nextTurn, nodeProcess, setTimeout } from "./runtime.js";
 import type { Stop } from "./stop.js";
 import { handleInTrace } from "./trace.js";
 import type { Json, Message, WorkOptions } from "./types.js";

@@ -27,10 +27,18 @@ http {{
 def start(harness, name):
     """Returns its port, when it uses all nodes."""
     port = harness.call("reserve_port")
-    file_name, listen, local = FILES[name]
-    text = (live.ROOT / "deploy" / file_name).read_text()
+    _, listen, local = FILES[name]
     nodes = {f"{node.name}:8080": node.address for node in harness.nodes}
-    for old, new in {listen: local.format(port), **nodes}.items():
+    start_with_changes(harness, name, port, {listen: local.format(port), **nodes})
+    wait_for_nodes(port, harness.nodes)
+    return port
+
+
+def start_with_changes(harness, name, port, changes):
+    """Replaces texts in its file, and returns when it forwards plain HTTP from this port."""
+    file_name = FILES[name][0]
+    text = (live.ROOT / "deploy" / file_name).read_text()
+    for old, new in changes.items():
         if text.count(old) != 1:
             raise Failure(f"deploy/{file_name} must have {old!r} once")
         text = text.replace(old, new)
@@ -38,8 +46,6 @@ def start(harness, name):
     file.write_text(text)
     process = harness.start_program(name, command(name, file, port))
     process.wait("it forwards requests", lambda: live.get(f"http://127.0.0.1:{port}/readyz"), seconds=60)
-    wait_for_nodes(port, harness.nodes)
-    return port
 
 
 def command(name, file, port):

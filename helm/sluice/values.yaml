@@ -1,4 +1,5 @@
 # All values of the chart, with their defaults. values.schema.json refuses unknown values.
+# If this chart is a dependency of yours, it also accepts `enabled`, for `condition: sluice.enabled`.
 
 # The number of nodes. Three nodes survive the loss of one, five the loss of two. A single node
 # survives no loss, but its sessions survive its restarts. An even number survives no more losses than
@@ -29,6 +30,7 @@ kafka:
   # the same strategy.
   assignmentStrategy: ""
   # librdkafka properties: for all clients, for consumers only, for producers only. No secrets here.
+  # `client.rack` is by default the zone of the pod, if Kubernetes provides it: see docs/operate/kafka.md.
   properties: {}
   consumer: {}
   producer: {}
@@ -198,29 +200,61 @@ probes:
 service:
   # ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
-  port: 80
-  # With LoadBalancer: the networks that may connect, such as [10.0.0.0/8]. Empty: all.
+  # Default: 80, or 443 with tls.client.
+  port: null
+  # The following values are the fields of a Service with the same names. Empty: the default of Kubernetes.
+  internalTrafficPolicy: ""
+  trafficDistribution: ""
+  # With NodePort or LoadBalancer. The policy Local keeps the addresses of the clients.
+  nodePort: null
+  externalTrafficPolicy: ""
+  # With LoadBalancer. The ranges are the networks that may connect, such as [10.0.0.0/8].
+  loadBalancerClass: ""
+  loadBalancerIP: ""
   loadBalancerSourceRanges: []
+  labels: {}
   annotations: {}
 
 # Streams must not be buffered or compressed. ingress-nginx obeys the header X-Accel-Buffering that the
 # nodes send, and haproxy needs `option http-no-delay`. Elsewhere, turn off the buffering of responses.
+# Put the network of the controller's pods into config.http.trusted_proxies. The nodes then use its
+# headers for the addresses of clients, and for the URLs in responses, such as `base_uri`.
 ingress:
   enabled: false
   className: ""
   hosts: []
+  # The nodes serve their API at /. To offer it below a prefix, the controller must remove the prefix
+  # and send it in X-Forwarded-Prefix. For ingress-nginx:
+  #   path: /kafka(/|$)(.*)
+  #   pathType: ImplementationSpecific
+  #   annotations:
+  #     nginx.ingress.kubernetes.io/rewrite-target: /$2
+  #     nginx.ingress.kubernetes.io/x-forwarded-prefix: /kafka
+  path: /
+  pathType: Prefix
   tls: []
   # POST /consume may wait for 300 s, and returns at most 15 s later.
   timeoutSeconds: 320
+  labels: {}
   annotations: {}
 
-# With tls.client, the Gateway needs a BackendTLSPolicy too.
+# With tls.client, the Gateway needs a BackendTLSPolicy too. As for an Ingress, set config.http.trusted_proxies.
 httpRoute:
   enabled: false
   parentRefs: []
   hostnames: []
+  # To offer the API below a prefix, remove the prefix and send it in X-Forwarded-Prefix:
+  #   path: /kafka
+  #   filters:
+  #     - type: URLRewrite
+  #       urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}
+  #     - type: RequestHeaderModifier
+  #       requestHeaderModifier: {set: [{name: X-Forwarded-Prefix, value: /kafka}]}
+  path: /
+  filters: []
   # See ingress.timeoutSeconds. It also ends each stream after this time, and the client resumes.
   timeoutSeconds: 320
+  labels: {}
   annotations: {}
 
 networkPolicy:
@@ -267,10 +301,16 @@ monitoring:
   serviceMonitor:
     enabled: false
     interval: 15s
+    scrapeTimeout: ""
+    relabelings: []
+    metricRelabelings: []
     labels: {}
   podMonitor:
     enabled: false
     interval: 15s
+    scrapeTimeout: ""
+    relabelings: []
+    metricRelabelings: []
     labels: {}
   prometheusRule:
     enabled: false
@@ -287,6 +327,14 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+runtimeClassName: ""
+schedulerName: ""
+
+# Name resolution in the pods, for example for brokers whose names are not in the cluster's DNS. The nodes
+# find each other by the names of their pods, so with the policy None, dnsConfig must still resolve those.
+hostAliases: []
+dnsPolicy: ""
+dnsConfig: {}
 
 podLabels: {}
 podAnnotations: {}

@@ -1,5 +1,6 @@
+{{/* In a dependency, the chart's name is its alias, which can have capital letters and underscores. */}}
 {{- define "sluice.name" -}}
-{{- default .Chart.Name .Values.nameOverride | trunc 40 | trimSuffix "-" -}}
+{{- default (.Chart.Name | lower | replace "_" "-") .Values.nameOverride | trunc 40 | trimSuffix "-" -}}
 {{- end -}}
 
 {{/* The name of most objects, short enough for the suffixes that Kubernetes adds to pod names. */}}
@@ -136,6 +137,39 @@ scheme: HTTPS
 {{/* http or https, for the client port. */}}
 {{- define "sluice.scheme" -}}
 {{ empty .Values.tls.client.secret | ternary "http" "https" }}
+{{- end -}}
+
+{{/* The port of the Service for clients. By default, URLs need not name it. */}}
+{{- define "sluice.servicePort" -}}
+{{ default (empty .Values.tls.client.secret | ternary 80 443) .Values.service.port | int }}
+{{- end -}}
+
+{{/* Copies values into a manifest unless they are empty, for a list of a map and the names of its keys. */}}
+{{- define "sluice.optionalFields" -}}
+{{- $values := first . -}}
+{{- $fields := dict -}}
+{{- range $name := rest . -}}
+{{- with get $values $name -}}
+{{- $_ := set $fields $name . -}}
+{{- end -}}
+{{- end -}}
+{{- with $fields -}}
+{{ toYaml . }}
+{{- end -}}
+{{- end -}}
+
+{{/* The endpoint of a ServiceMonitor or PodMonitor, for a list of the root context and the monitor's values. */}}
+{{- define "sluice.scrapeEndpoint" -}}
+{{- $root := first . -}}
+port: admin
+path: /metrics
+{{ include "sluice.optionalFields" (list (last .) "interval" "scrapeTimeout" "relabelings" "metricRelabelings") }}
+{{- with include "sluice.scrapeTls" $root }}
+{{ . }}
+{{- end }}
+{{- with include "sluice.scrapeCredential" $root }}
+{{ . }}
+{{- end }}
 {{- end -}}
 
 {{/* How Prometheus authenticates: fields of an endpoint of a ServiceMonitor or PodMonitor. */}}

@@ -22,12 +22,10 @@ spec:
   automountServiceAccountToken: {{ default false .Values.access.serviceAccountToken }}
   # Otherwise Kubernetes adds variables for Services that begin with SLUICE_ too.
   enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.priorityClassName }}
-  priorityClassName: {{ . }}
+  {{- with include "sluice.optionalFields" (list .Values
+    "imagePullSecrets" "priorityClassName" "runtimeClassName" "schedulerName"
+    "affinity" "nodeSelector" "tolerations" "hostAliases" "dnsPolicy" "dnsConfig") }}
+  {{- . | nindent 2 }}
   {{- end }}
   terminationGracePeriodSeconds: {{ include "sluice.gracePeriod" . }}
   securityContext:
@@ -72,6 +70,14 @@ spec:
         {{- with .Values.log.filter }}
         - name: SLUICE_LOG
           value: {{ . | quote }}
+        {{- end }}
+        {{- if not (hasKey $kafka.properties "client.rack") }}
+        # Kubernetes 1.35 and newer copy this label from the machine. Without it, the variable is empty,
+        # which is the default of the property.
+        - name: {{ include "sluice.propertyVariable" "client.rack" }}
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
         {{- end }}
         {{- with $kafka.sasl }}
         {{- if .existingSecret }}
@@ -276,18 +282,6 @@ spec:
           {{- include "sluice.nodeLabels" $ | nindent 10 }}
     {{- end }}
     {{- end }}
-  {{- with .Values.affinity }}
-  affinity:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
 {{- end -}}
 
 {{/* If this hash changes, an upgrade restarts the nodes. */}}

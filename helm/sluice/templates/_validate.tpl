@@ -33,6 +33,8 @@ explanation. All errors are reported together, one sentence each.
   (list "persistence.size" $values.persistence.size "^[0-9]{1,9}([.][0-9]{1,9})?(Mi|Gi|Ti|M|G|T)$" "a Kubernetes size, such as 1Gi")
   (list "persistence.storageClass" $values.persistence.storageClass $object $anObject)
   (list "priorityClassName" $values.priorityClassName $object $anObject)
+  (list "runtimeClassName" $values.runtimeClassName $object $anObject)
+  (list "schedulerName" $values.schedulerName $object $anObject)
   (list "serviceAccount.name" $values.serviceAccount.name $object $anObject)
   (list "ingress.className" $values.ingress.className $object $anObject)
   (list "cluster.existingSecret" $values.cluster.existingSecret $object $anObject)
@@ -53,6 +55,8 @@ explanation. All errors are reported together, one sentence each.
   (list "log.filter" $values.log.filter $filter "a level (error, warn, info, debug, trace or off), or a filter by module without spaces, such as info,sluice_actors=debug")
   (list "monitoring.serviceMonitor.interval" $values.monitoring.serviceMonitor.interval $interval $anInterval)
   (list "monitoring.podMonitor.interval" $values.monitoring.podMonitor.interval $interval $anInterval)
+  (list "monitoring.serviceMonitor.scrapeTimeout" $values.monitoring.serviceMonitor.scrapeTimeout $interval $anInterval)
+  (list "monitoring.podMonitor.scrapeTimeout" $values.monitoring.podMonitor.scrapeTimeout $interval $anInterval)
 -}}
 {{- range $section := list "http" "cluster" "schema_registry" "limits" "drain" -}}
 {{- range $key, $value := get $values.config $section -}}
@@ -265,12 +269,33 @@ explanation. All errors are reported together, one sentence each.
 {{- if and $values.service.loadBalancerSourceRanges (ne $values.service.type "LoadBalancer") -}}
 {{- $wrong = append $wrong "service.loadBalancerSourceRanges needs service.type LoadBalancer: for other types, use networkPolicy.clients" -}}
 {{- end -}}
+{{- range $key := list "loadBalancerClass" "loadBalancerIP" -}}
+{{- if and (get $values.service $key) (ne $values.service.type "LoadBalancer") -}}
+{{- $wrong = append $wrong (printf "service.%s needs service.type LoadBalancer" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- range $key := list "nodePort" "externalTrafficPolicy" -}}
+{{- if and (get $values.service $key) (eq $values.service.type "ClusterIP") -}}
+{{- $wrong = append $wrong (printf "service.%s needs service.type NodePort or LoadBalancer" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- if and (eq $values.dnsPolicy "None") (not $values.dnsConfig.nameservers) -}}
+{{- $wrong = append $wrong "dnsPolicy is None and dnsConfig.nameservers is empty: name a server that resolves the names of the pods" -}}
+{{- end -}}
+
+{{- /* Helm does not render a dependency whose condition is false. */ -}}
+{{- if and (hasKey $values "enabled") (not $values.enabled) -}}
+{{- $wrong = append $wrong "enabled is false, which has no effect by itself: name it as the condition of this dependency in your Chart.yaml" -}}
+{{- end -}}
 
 {{- /* A duplicate key would override the chart's own label, and a selector would no longer match the pods. */ -}}
 {{- $ours := list "app.kubernetes.io/name" "app.kubernetes.io/instance" -}}
 {{- $others := concat $ours (list "app.kubernetes.io/version" "app.kubernetes.io/managed-by" "helm.sh/chart") -}}
 {{- range $labels := list
   (list "commonLabels" $values.commonLabels (append $others "app.kubernetes.io/component"))
+  (list "service.labels" $values.service.labels (append $others "app.kubernetes.io/component"))
+  (list "ingress.labels" $values.ingress.labels $others)
+  (list "httpRoute.labels" $values.httpRoute.labels $others)
   (list "podLabels" $values.podLabels (append $ours "app.kubernetes.io/component"))
   (list "podAnnotations" $values.podAnnotations (list "checksum/config" "kubectl.kubernetes.io/default-container"))
   (list "monitoring.serviceMonitor.labels" $values.monitoring.serviceMonitor.labels $others)

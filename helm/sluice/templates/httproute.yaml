@@ -5,7 +5,7 @@ kind: HTTPRoute
 metadata:
   name: {{ include "sluice.fullname" . }}
   labels:
-    {{- include "sluice.labels" . | nindent 4 }}
+    {{- include "sluice.labelsWith" (list . .Values.httpRoute.labels) | nindent 4 }}
   {{- with .Values.httpRoute.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -19,12 +19,16 @@ spec:
   {{- end }}
   rules:
     - matches:
-        - path: {type: PathPrefix, value: /}
+        - path: {type: PathPrefix, value: {{ .Values.httpRoute.path | quote }}}
+      {{- with .Values.httpRoute.filters }}
+      filters:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       # Longer than the longest poll.
       timeouts:
         request: {{ $timeout }}
         backendRequest: {{ $timeout }}
       backendRefs:
         - name: {{ include "sluice.fullname" . }}
-          port: {{ int .Values.service.port }}
+          port: {{ include "sluice.servicePort" . }}
 {{- end }}

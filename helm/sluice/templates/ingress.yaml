@@ -17,7 +17,7 @@ kind: Ingress
 metadata:
   name: {{ include "sluice.fullname" . }}
   labels:
-    {{- include "sluice.labels" . | nindent 4 }}
+    {{- include "sluice.labelsWith" (list . .Values.ingress.labels) | nindent 4 }}
   annotations:
     # Timeouts longer than the longest poll. No limit for bodies, because the nodes check their size.
     {{- toYaml (merge dict .Values.ingress.annotations $annotations) | nindent 4 }}
@@ -34,8 +34,8 @@ spec:
     - host: {{ . | quote }}
       http:
         paths:
-          - path: /
-            pathType: Prefix
+          - path: {{ $.Values.ingress.path | quote }}
+            pathType: {{ $.Values.ingress.pathType }}
             backend:
               service:
                 name: {{ include "sluice.fullname" $ }}

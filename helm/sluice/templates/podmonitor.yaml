@@ -11,14 +11,6 @@ spec:
     matchLabels:
       {{- include "sluice.nodeLabels" $ | nindent 6 }}
   podMetricsEndpoints:
-    - port: admin
-      path: /metrics
-      interval: {{ .interval }}
-      {{- with include "sluice.scrapeTls" $ }}
-      {{- . | nindent 6 }}
-      {{- end }}
-      {{- with include "sluice.scrapeCredential" $ }}
-      {{- . | nindent 6 }}
-      {{- end }}
+    - {{ include "sluice.scrapeEndpoint" (list $ .) | indent 6 | trim }}
 {{- end }}
 {{- end }}

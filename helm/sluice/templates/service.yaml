@@ -4,23 +4,24 @@ kind: Service
 metadata:
   name: {{ include "sluice.fullname" . }}
   labels:
-    {{- include "sluice.labels" . | nindent 4 }}
+    {{- include "sluice.labelsWith" (list . .Values.service.labels) | nindent 4 }}
     app.kubernetes.io/component: client
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
-  {{- with .Values.service.loadBalancerSourceRanges }}
-  loadBalancerSourceRanges:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "sluice.optionalFields" (list .Values.service
+    "type" "internalTrafficPolicy" "trafficDistribution" "externalTrafficPolicy"
+    "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges") | nindent 2 }}
   selector:
     {{- include "sluice.nodeLabels" . | nindent 4 }}
   ports:
     - name: http
-      port: {{ int .Values.service.port }}
+      port: {{ include "sluice.servicePort" . }}
+      {{- with .Values.service.nodePort }}
+      nodePort: {{ int . }}
+      {{- end }}
       targetPort: http
       protocol: TCP
       appProtocol: {{ include "sluice.scheme" . }}

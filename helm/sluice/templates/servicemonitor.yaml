@@ -12,14 +12,6 @@ spec:
       {{- include "sluice.selectorLabels" $ | nindent 6 }}
       app.kubernetes.io/component: internal
   endpoints:
-    - port: admin
-      path: /metrics
-      interval: {{ .interval }}
-      {{- with include "sluice.scrapeTls" $ }}
-      {{- . | nindent 6 }}
-      {{- end }}
-      {{- with include "sluice.scrapeCredential" $ }}
-      {{- . | nindent 6 }}
-      {{- end }}
+    - {{ include "sluice.scrapeEndpoint" (list $ .) | indent 6 | trim }}
 {{- end }}
 {{- end }}

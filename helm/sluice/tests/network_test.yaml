@@ -10,6 +10,39 @@ tests:
     asserts:
       - equal: {path: spec.loadBalancerSourceRanges, value: [10.0.0.0/8]}
 
+  - it: passes the settings of a load balancer to the Service
+    template: service.yaml
+    set:
+      service:
+        type: LoadBalancer
+        nodePort: 30080
+        externalTrafficPolicy: Local
+        internalTrafficPolicy: Cluster
+        trafficDistribution: PreferClose
+        loadBalancerClass: example.com/internal
+        loadBalancerIP: 10.0.0.7
+        labels: {pool: internal}
+    asserts:
+      - equal: {path: 'spec.ports[0].nodePort', value: 30080}
+      - equal: {path: metadata.labels.pool, value: internal}
+      - isSubset:
+          path: spec
+          content:
+            type: LoadBalancer
+            externalTrafficPolicy: Local
+            internalTrafficPolicy: Cluster
+            trafficDistribution: PreferClose
+            loadBalancerClass: example.com/internal
+            loadBalancerIP: 10.0.0.7
+
+  - it: leaves empty settings of the Service to Kubernetes
+    template: service.yaml
+    asserts:
+      - equal: {path: 'spec.ports[0].port', value: 80}
+      - notExists: {path: 'spec.ports[0].nodePort'}
+      - notExists: {path: spec.externalTrafficPolicy}
+      - notExists: {path: spec.loadBalancerClass}
+
   - it: gives clients only the client port
     template: service.yaml
     asserts:
@@ -100,6 +133,45 @@ tests:
     asserts:
       - equal: {path: 'metadata.annotations["nginx.ingress.kubernetes.io/proxy-body-size"]', value: 20m}
       - equal: {path: 'metadata.annotations["nginx.ingress.kubernetes.io/proxy-read-timeout"]', value: "320"}
+
+  - it: routes all paths by default
+    set:
+      ingress: {enabled: true, hosts: [sluice.example]}
+      httpRoute: {enabled: true, parentRefs: [{name: gateway}]}
+    asserts:
+      - isSubset: {path: 'spec.rules[0].http.paths[0]', content: {path: /, pathType: Prefix}}
+        template: ingress.yaml
+      - equal: {path: 'spec.rules[0].matches', value: [{path: {type: PathPrefix, value: /}}]}
+        template: httproute.yaml
+
+  - it: gives each host of the Ingress the path
+    template: ingress.yaml
+    set:
+      ingress:
+        enabled: true
+        hosts: [a.example, b.example]
+        path: /kafka(/|$)(.*)
+        pathType: ImplementationSpecific
+        labels: {pool: internal}
+    asserts:
+      - equal: {path: 'spec.rules[0].http.paths[0].path', value: /kafka(/|$)(.*)}
+      - equal: {path: 'spec.rules[1].http.paths[0].path', value: /kafka(/|$)(.*)}
+      - equal: {path: 'spec.rules[1].http.paths[0].pathType', value: ImplementationSpecific}
+      - equal: {path: metadata.labels.pool, value: internal}
+
+  - it: gives the route its path and filters
+    template: httproute.yaml
+    set:
+      httpRoute:
+        enabled: true
+        parentRefs: [{name: gateway}]
+        path: /kafka
+        filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]
+        labels: {pool: internal}
+    asserts:
+      - equal: {path: 'spec.rules[0].matches[0].path.value', value: /kafka}
+      - equal: {path: 'spec.rules[0].filters[0].urlRewrite.path.replacePrefixMatch', value: /}
+      - equal: {path: metadata.labels.pool, value: internal}
 
   - it: sets route timeouts longer than the longest poll
     template: httproute.yaml

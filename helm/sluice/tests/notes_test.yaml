@@ -30,3 +30,8 @@ tests:
     set: {replicas: 4}
     asserts:
       - matchRegexRaw: {pattern: 'An even number of nodes'}
+  - it: names the port for TLS
+    set: {tls.client.secret: client-tls}
+    asserts:
+      - matchRegexRaw: {pattern: 'service/proxy-sluice 8080:443'}
+      - matchRegexRaw: {pattern: 'connect to https://proxy-sluice\.shop:443'}

@@ -152,3 +152,37 @@ tests:
     kubernetesProvider: *running
     asserts:
       - equal: {path: spec.replicas, value: 5}
+
+  - it: passes the settings for scheduling and name resolution to the pods
+    template: statefulset.yaml
+    set: &settings
+      runtimeClassName: sandbox
+      schedulerName: packing
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations: [{operator: Exists}]
+      hostAliases: [{ip: 10.0.0.7, hostnames: [kafka-0]}]
+      dnsPolicy: None
+      dnsConfig: {nameservers: [10.0.0.10], options: [{name: ndots, value: "2"}]}
+    asserts:
+      - isSubset: {path: spec.template.spec, content: *settings}
+
+  - it: uses the zone of the pod as its rack
+    template: statefulset.yaml
+    asserts:
+      - contains:
+          path: spec.template.spec.containers[0].env
+          content:
+            name: SLUICE_KAFKA__PROPERTIES__CLIENT_RACK
+            valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+
+  - it: does not override a given rack
+    set:
+      kafka.properties: {client.rack: rack-1}
+    asserts:
+      - notContains:
+          path: spec.template.spec.containers[0].env
+          content: {name: SLUICE_KAFKA__PROPERTIES__CLIENT_RACK}
+          any: true
+        template: statefulset.yaml
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: '"client\.rack" = "rack-1"'}
+        template: configmap.yaml

@@ -247,6 +247,27 @@ tests:
     set: {service.loadBalancerSourceRanges: [10.0.0.0/8]}
     asserts:
       - failedTemplate: {errorPattern: 'loadBalancerSourceRanges needs service.type LoadBalancer'}
+  - it: refuses the class of a load balancer without one
+    set: {service: {type: NodePort, loadBalancerClass: example.com/internal}}
+    asserts:
+      - failedTemplate: {errorPattern: 'service.loadBalancerClass needs service.type LoadBalancer'}
+  - it: refuses settings for external traffic in a Service that has none
+    set: {service: {nodePort: 30080, externalTrafficPolicy: Local}}
+    asserts:
+      - failedTemplate: {errorPattern: 'service.nodePort needs service.type NodePort or LoadBalancer'}
+      - failedTemplate: {errorPattern: 'service.externalTrafficPolicy needs service.type NodePort or LoadBalancer'}
+  - it: refuses a label by which the ServiceMonitor would select the Service for clients
+    set: {service.labels: {app.kubernetes.io/component: internal}}
+    asserts:
+      - failedTemplate: {errorPattern: 'service.labels has app.kubernetes.io/component, which the chart sets itself'}
+  - it: refuses pods without a name server
+    set: {dnsPolicy: None}
+    asserts:
+      - failedTemplate: {errorPattern: 'dnsPolicy is None and dnsConfig.nameservers is empty'}
+  - it: refuses to be disabled without a condition
+    set: {enabled: false}
+    asserts:
+      - failedTemplate: {errorPattern: 'enabled is false, which has no effect by itself'}
   - it: refuses an annotation of pods that the chart sets
     set: {podAnnotations: {checksum/config: x}}
     asserts:

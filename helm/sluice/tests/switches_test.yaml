@@ -69,3 +69,33 @@ tests:
       - contains:
           path: spec.containers[0].env
           content: {name: URL, value: http://proxy-sluice:80}
+
+  - it: passes relabelings and the timeout to the ServiceMonitor
+    template: servicemonitor.yaml
+    set:
+      monitoring.serviceMonitor.enabled: true
+      monitoring.serviceMonitor.scrapeTimeout: 5s
+      monitoring.serviceMonitor.relabelings: &relabelings
+        - {sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: machine}
+      monitoring.serviceMonitor.metricRelabelings: &metricRelabelings
+        - {action: drop, sourceLabels: [__name__], regex: process_.*}
+    asserts:
+      - equal:
+          path: spec.endpoints
+          value: &endpoints
+            - port: admin
+              path: /metrics
+              interval: 15s
+              scrapeTimeout: 5s
+              relabelings: *relabelings
+              metricRelabelings: *metricRelabelings
+
+  - it: passes relabelings and the timeout to the PodMonitor
+    template: podmonitor.yaml
+    set:
+      monitoring.podMonitor.enabled: true
+      monitoring.podMonitor.scrapeTimeout: 5s
+      monitoring.podMonitor.relabelings: *relabelings
+      monitoring.podMonitor.metricRelabelings: *metricRelabelings
+    asserts:
+      - equal: {path: spec.podMetricsEndpoints, value: *endpoints}

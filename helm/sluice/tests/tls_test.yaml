@@ -2,7 +2,7 @@ suite: TLS on the ports of the nodes
 values: [values.yaml]
 release: {name: proxy, namespace: shop}
 capabilities: {majorVersion: "1", minorVersion: "34"}
-templates: [configmap.yaml, statefulset.yaml, service.yaml, servicemonitor.yaml, ingress.yaml, tests/smoke.yaml]
+templates: [configmap.yaml, statefulset.yaml, service.yaml, servicemonitor.yaml, ingress.yaml, httproute.yaml, tests/smoke.yaml]
 tests:
   - it: uses the Secrets of cert-manager as they are
     set:
@@ -32,8 +32,22 @@ tests:
         template: service.yaml
       - contains:
           path: spec.containers[0].env
-          content: {name: URL, value: https://proxy-sluice:80}
+          content: {name: URL, value: https://proxy-sluice:443}
         template: tests/smoke.yaml
+
+  - it: offers TLS on port 443
+    set: {tls.client.secret: client-tls, httpRoute: {enabled: true, parentRefs: [{name: gateway}]}}
+    asserts:
+      - equal: {path: 'spec.ports[0].port', value: 443}
+        template: service.yaml
+      - equal: {path: 'spec.rules[0].backendRefs[0].port', value: 443}
+        template: httproute.yaml
+
+  - it: offers TLS on the given port
+    template: service.yaml
+    set: {tls.client.secret: client-tls, service.port: 8443}
+    asserts:
+      - equal: {path: 'spec.ports[0].port', value: 8443}
 
   - it: asks clients for certificates of their own CA
     set:

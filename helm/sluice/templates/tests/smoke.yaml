@@ -39,7 +39,7 @@ spec:
         limits: {memory: 64Mi}
       env:
         - name: URL
-          value: {{ include "sluice.scheme" . }}://{{ include "sluice.fullname" . }}:{{ int .Values.service.port }}
+          value: {{ include "sluice.scheme" . }}://{{ include "sluice.fullname" . }}:{{ include "sluice.servicePort" . }}
       command: [sh, -euc]
       args:
         - |

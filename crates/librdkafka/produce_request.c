@@ -149,12 +149,13 @@ err_parse:
 /* Returns the response that a batch would have got to its own request. */
 static rd_kafka_buf_t *
 response_for(const struct batch *batch, const rd_kafka_buf_t *response, rd_slice_t common_fields) {
-        /* librdkafka reads strings only from contiguous memory, so everything must fit at once. */
         const size_t size = 4 /* topics */ + RD_KAFKAP_STR_SIZE(topic_of(batch)) + 4 /* partitions */ +
                             rd_slice_remains(&batch->result) + 1 /* tags */ +
                             rd_slice_remains(&common_fields);
-        rd_kafka_buf_t *own = rd_kafka_buf_new0(1, size, response->rkbuf_flags & RD_KAFKA_OP_F_FLEXVER);
+        rd_kafka_buf_t *own = rd_kafka_buf_new0(1, 0, response->rkbuf_flags & RD_KAFKA_OP_F_FLEXVER);
 
+        /* librdkafka reads strings only from contiguous memory. */
+        rd_buf_write_ensure_contig(&own->rkbuf_buf, size);
         own->rkbuf_reqhdr = response->rkbuf_reqhdr;
         own->rkbuf_rkb    = response->rkbuf_rkb;
         rd_kafka_broker_keep(own->rkbuf_rkb);

@@ -13,6 +13,10 @@
  * If they do not all fit, for example because Kafka returns only whole batches, those that have
  * waited longest are fetched first.
  *
+ * Except for the first one in a response, Kafka returns nothing for a partition that asks for less
+ * than its next batch. So each asks for at least that batch, even if only a few then fit. Kafka cuts
+ * the records off at the requested size, so their end usually shows the length of the next batch.
+ *
  * The *load* of a queue is its size in bytes, or its number of records scaled to the same limit if
  * that is more.
  *
@@ -57,6 +61,10 @@ const int64_t SLUICE_SMALL_BYTES = SMALL_BYTES;
 
 /* What is read of a discarded response. It includes the tags of the header. */
 #define DISCARDED_BYTES 64
+
+/* In all formats, a batch begins with its offset, and with the length of what follows these two. */
+#define BATCH_PREFIX_BYTES 12
+#define BATCH_LENGTH_POSITION 8
 
 /* A batch with more bytes is large. Producers stay below this by default. */
 #define LARGE_BATCH (1024 * 1024)
@@ -763,22 +771,32 @@ static int compare_ranks(const void *a, const void *b) {
                       ((const rd_kafka_toppar_t *)b)->rktp_sluice.rank);
 }
 
-/* Returns how many bytes to request so that the partition has its share. The latest response shows
- * how large its batches are, and how much they expand. Without one, `first_bytes` is the limit. */
-static int32_t bytes_to_request(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
+int32_t sluice_max_response_bytes(rd_kafka_broker_t *rkb) {
+        return (int32_t)RD_MIN(rkb->rkb_rk->rk_conf.fetch_max_bytes, sluice_allowed_memory());
+}
+
+/* Returns how many bytes from Kafka fill the partition's share. The latest response shows how much
+ * they expand. Without one, `first_bytes` is the limit. */
+static int64_t missing_bytes(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
         const struct sluice_partition *partition = &rktp->rktp_sluice;
-        int64_t headroom = RD_MAX(partition->share - queue_load(rktp->rktp_fetchq), 1);
-        int64_t batches  = partition->response.read_batches;
-        int64_t bytes    = RD_MIN(headroom, first_bytes);
+        const int64_t headroom                   = partition->share - queue_load(rktp->rktp_fetchq);
 
-        if (batches > 0 && partition->response.read_load >= batches) {
-                int64_t batch_bytes = partition->response.read_bytes / batches;
-                int64_t batch_load  = partition->response.read_load / batches;
+        if (partition->response.read_load == 0)
+                return RD_MIN(headroom, first_bytes);
+        return headroom * partition->response.read_bytes / partition->response.read_load;
+}
 
-                /* The broker cuts the last batch off if it is a little larger than the others. */
-                bytes = (headroom / batch_load + 1) * batch_bytes + batch_bytes / 8;
-        }
-        return (int32_t)RD_MAX(RD_MIN(bytes, rktp->rktp_fetch_msg_max_bytes), 1);
+/* Returns how many bytes to request so that the partition gets its share in whole batches, and the
+ * length of the batch after them. */
+static int32_t bytes_to_request(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
+        const int64_t missing     = missing_bytes(rktp, first_bytes);
+        const int64_t batch_bytes = RD_MAX(rktp->rktp_sluice.next_batch_bytes, 1);
+        int64_t bytes             = batch_bytes;
+
+        /* The margin is for further batches that are a little larger than the next one. */
+        if (missing > batch_bytes)
+                bytes = (missing + batch_bytes - 1) / batch_bytes * batch_bytes + batch_bytes / 8;
+        return (int32_t)RD_MIN(bytes + BATCH_PREFIX_BYTES, rktp->rktp_fetch_msg_max_bytes);
 }
 
 int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
@@ -950,16 +968,38 @@ void sluice_end_response(rd_kafka_broker_t *rkb) {
         is_in_response = is_wake_deferred = lacks_permit = rd_false;
 }
 
-void sluice_begin_records(rd_kafka_toppar_t *rktp, size_t bytes) {
+void sluice_note_no_records(rd_kafka_toppar_t *rktp, rd_kafka_buf_t *response) {
+        struct sluice_partition *partition = &rktp->rktp_sluice;
+        const int64_t used                 = (int64_t)rd_slice_offset(&response->rkbuf_reader);
+        const int64_t room                 = sluice_max_response_bytes(response->rkbuf_rkb) - used;
+
+        /* Unless the response was full, the next batch is larger than what was requested. */
+        if (has_backlog(rktp) && room >= partition->max_bytes)
+                partition->next_batch_bytes = 2 * (int64_t)partition->max_bytes;
+}
+
+/* Notes the size of the first batch in `unread`, if its length has arrived. */
+static void note_next_batch(struct sluice_partition *partition, const rd_slice_t *unread) {
+        const size_t position = rd_slice_offset(unread) + BATCH_LENGTH_POSITION;
+        uint32_t length;
+
+        if (rd_slice_remains(unread) < BATCH_PREFIX_BYTES)
+                return;
+        rd_slice_peek(unread, position, &length, sizeof(length));
+        partition->next_batch_bytes = BATCH_PREFIX_BYTES + (int64_t)be32toh(length);
+}
+
+void sluice_begin_records(rd_kafka_toppar_t *rktp, const rd_slice_t *unread) {
         batch.rktp = rktp;
         /* A session waits for the first records of all partitions before it buffers them. */
         if (is_in_response && rktp->rktp_sluice.response.bytes == 0)
                 is_wake_deferred = rd_true;
         memset(&rktp->rktp_sluice.response, 0, sizeof(rktp->rktp_sluice.response));
-        rktp->rktp_sluice.response.bytes = (int64_t)bytes;
+        rktp->rktp_sluice.response.bytes = (int64_t)rd_slice_remains(unread);
+        note_next_batch(&rktp->rktp_sluice, unread);
 }
 
-rd_bool_t sluice_end_batch(rd_kafka_toppar_t *rktp, rd_kafka_q_t *parsed, size_t bytes_left) {
+rd_bool_t sluice_end_batch(rd_kafka_toppar_t *rktp, rd_kafka_q_t *parsed, const rd_slice_t *unread) {
         struct sluice_partition *partition = &rktp->rktp_sluice;
         int64_t parsed_memory              = memory(parsed->rkq_qlen, parsed->rkq_qsize);
 
@@ -968,9 +1008,9 @@ rd_bool_t sluice_end_batch(rd_kafka_toppar_t *rktp, rd_kafka_q_t *parsed, size_t
                 return rd_false;
         rd_atomic64_add(&consumer_of(rktp)->memory, parsed_memory - partition->response.read_memory);
         partition->response.read_memory = parsed_memory;
-        partition->response.read_bytes  = partition->response.bytes - (int64_t)bytes_left;
+        partition->response.read_bytes  = partition->response.bytes - (int64_t)rd_slice_remains(unread);
         partition->response.read_load   = queue_load(parsed);
-        partition->response.read_batches++;
+        note_next_batch(partition, unread);
         return parsed->rkq_qlen > 0 &&
                queue_load(parsed) + queue_load(rktp->rktp_fetchq) >= partition->share;
 }

@@ -11,6 +11,7 @@ struct rd_kafka_broker_s;
 struct rd_kafka_buf_s;
 struct rd_kafka_q_s;
 struct rd_kafka_toppar_s;
+struct rd_slice_s;
 
 /* librdkafka has this function, but does not declare it. */
 void rd_kafka_q_cb_event_enable(struct rd_kafka_q_s *rkq,
@@ -60,6 +61,9 @@ struct sluice_partition {
         int64_t rank;
         int64_t share;
         int32_t max_bytes;
+        /* The size of the next batch if a response has shown it. Otherwise that of the previous one,
+         * or twice a request that was too small. It is 0 at first. */
+        int64_t next_batch_bytes;
         /* The `clock` at the latest batch, and whether it has advanced. Both restart `held_since`. */
         int64_t read_clock;
         rd_bool_t is_seen;
@@ -72,7 +76,6 @@ struct sluice_partition {
         struct {
                 int64_t bytes;
                 int64_t read_bytes;
-                int64_t read_batches;
                 int64_t read_load;
                 int64_t read_memory;
         } response;
@@ -112,6 +115,8 @@ void sluice_count_records(struct rd_kafka_buf_s *buffer, int count);
 /* Leaves the partitions of the next fetch in the broker's active list, in order and with their
  * `max_bytes`. Returns how long the broker may wait, in milliseconds, or -1 to fetch nothing now. */
 int sluice_plan_fetch(struct rd_kafka_broker_s *rkb, rd_ts_t now);
+/* Returns the limit for the records of all partitions in a fetch response. */
+int32_t sluice_max_response_bytes(struct rd_kafka_broker_s *rkb);
 /* Returns when to plan again, after nothing could be fetched. */
 rd_ts_t sluice_next_plan(struct rd_kafka_broker_s *rkb, rd_ts_t now);
 /* These two release a permit that the broker no longer needs. */
@@ -125,11 +130,14 @@ ssize_t sluice_skip_response(struct rd_kafka_broker_s *rkb, char *errstr, size_t
 /* Returns false if the fetch response was discarded. */
 rd_bool_t sluice_begin_response(struct rd_kafka_buf_s *response);
 void sluice_end_response(struct rd_kafka_broker_s *rkb);
-void sluice_begin_records(struct rd_kafka_toppar_s *rktp, size_t bytes);
+/* Called when the response is read up to a partition that has neither records nor an error. */
+void sluice_note_no_records(struct rd_kafka_toppar_s *rktp, struct rd_kafka_buf_s *response);
+/* `unread` is the rest of the partition's records in the response. */
+void sluice_begin_records(struct rd_kafka_toppar_s *rktp, const struct rd_slice_s *unread);
 /* Returns whether the partition has its share, with the records in `parsed`. */
 rd_bool_t sluice_end_batch(struct rd_kafka_toppar_s *rktp,
                            struct rd_kafka_q_s *parsed,
-                           size_t bytes_left);
+                           const struct rd_slice_s *unread);
 void sluice_end_records(struct rd_kafka_toppar_s *rktp, int count, int64_t bytes);
 
 #endif

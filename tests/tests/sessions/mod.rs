@@ -10,6 +10,7 @@
 //! fairness.rs      partitions advance evenly
 //! fetch_buffer.rs  what a session fetches while it is not polled
 //! fetch_errors.rs  partitions for which the broker responds with an error
+//! fetch_sizes.rs   how much a fetch asks of each partition
 //! commit/          commits
 //! seek.rs          seeks
 //! groups/          sessions as members of consumer groups
@@ -26,6 +27,7 @@ mod fairness;
 mod fencing;
 mod fetch_buffer;
 mod fetch_errors;
+mod fetch_sizes;
 mod filter;
 mod groups;
 mod lifecycle;

@@ -218,7 +218,7 @@ service:
 # Streams must not be buffered or compressed. ingress-nginx obeys the header X-Accel-Buffering that the
 # nodes send, and haproxy needs `option http-no-delay`. Elsewhere, turn off the buffering of responses.
 # Put the network of the controller's pods into config.http.trusted_proxies. The nodes then use its
-# headers for the addresses of clients, and for the URLs in responses, such as `base_uri`.
+# headers for the addresses of clients, and for the path prefix of URLs in responses, such as `base_uri`.
 ingress:
   enabled: false
   className: ""

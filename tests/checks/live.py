@@ -98,7 +98,7 @@ class Harness:
         node.wait("it is ready", lambda: get(f"{node.url}/readyz"), 60)
         return node
 
-    def start_tls_node(self, name, **env):
+    def start_tls_node(self, name):
         """Does the same with TLS. Its files `certificate` and `key` are self-signed, for 127.0.0.1."""
         certificate = self.folder / f"{name}.crt"
         key = self.folder / f"{name}.key"
@@ -107,7 +107,7 @@ class Harness:
         address = f"127.0.0.1:{self.call('reserve_port')}"
         admin = f"127.0.0.1:{self.call('reserve_port')}"
         command = [self.program("sluice"), "serve", "--kafka", self.bootstrap, "--http", address]
-        env |= {"SLUICE_HTTP__TLS__CERT_FILE": str(certificate), "SLUICE_HTTP__TLS__KEY_FILE": str(key)}
+        env = {"SLUICE_HTTP__TLS__CERT_FILE": str(certificate), "SLUICE_HTTP__TLS__KEY_FILE": str(key)}
         node = Process(name, command, self.folder, {"SLUICE_ADMIN__BIND": admin, **env})
         self.cleanup.callback(node.process.kill)
         node.url = f"https://{address}"

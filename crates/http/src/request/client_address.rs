@@ -38,7 +38,8 @@ impl TrustedProxies {
     }
 
     /// Returns the scheme, the host and the path prefix that the client has used. A trusted proxy
-    /// can name them in `Forwarded` (RFC 7239) or `X-Forwarded-*`.
+    /// can name them in `Forwarded` (RFC 7239) or `X-Forwarded-*`. Any sender can name the scheme,
+    /// because it cannot point the URL at another host.
     pub(crate) fn base_url(
         &self,
         connected: Option<SocketAddr>,
@@ -47,18 +48,17 @@ impl TrustedProxies {
     ) -> String {
         let is_trusted = connected.is_some_and(|it| self.is_trusted(it.ip().to_canonical()));
         let first = |name: &str| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
-        let forwarded = |part: &str| {
+        let claimed = |part: &str| {
             let mut pairs = first("forwarded").into_iter().flat_map(|it| it.split(';'));
             let standard = pairs.find_map(|pair| {
                 let (name, value) = pair.trim().split_once('=')?;
                 name.eq_ignore_ascii_case(part)
                     .then(|| value.trim_matches('"'))
             });
-            standard
-                .or_else(|| first(&format!("x-forwarded-{part}")))
-                .filter(|_| is_trusted)
+            standard.or_else(|| first(&format!("x-forwarded-{part}")))
         };
-        let is_https = forwarded("proto").map_or(has_tls, |it| it.eq_ignore_ascii_case("https"));
+        let forwarded = |part: &str| claimed(part).filter(|_| is_trusted);
+        let is_https = claimed("proto").map_or(has_tls, |it| it.eq_ignore_ascii_case("https"));
         let (scheme, default_port) = if is_https {
             ("https", "443")
         } else {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn only_trusted_proxies_name_the_base_url() {
+    fn only_trusted_proxies_name_the_host_and_the_prefix_of_the_base_url() {
         let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()]);
         let url = |from: &str, sent: &[(&str, &str)]| {
             let mut headers = HeaderMap::new();
@@ -147,7 +147,7 @@ mod tests {
         };
         let standard = [("forwarded", "for=a;Host=\"out\";proto=https, host=in")];
         assert_eq!(url("10.0.0.1:1", &standard), "https://out");
-        assert_eq!(url("11.0.0.1:1", &standard), "http://node:8080");
+        assert_eq!(url("11.0.0.1:1", &standard), "https://node:8080");
         let older = [("x-forwarded-host", "out"), ("x-forwarded-port", "81")];
         assert_eq!(url("10.0.0.1:1", &older), "http://out:81");
         let prefix = [("x-forwarded-prefix", "/kafka/")];

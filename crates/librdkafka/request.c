@@ -1,8 +1,8 @@
-/* Sends a request that librdkafka's API lacks over the connections of a client, and returns the body
- * of its response. */
+/* Sends requests that librdkafka's API lacks over the connections of a client. */
 
 #include "rdkafka_int.h"
 #include "rdkafka_broker.h"
+#include "rdkafka_request.h"
 
 typedef struct {
         rd_bool_t is_done;
@@ -50,7 +50,7 @@ static rd_kafka_broker_t *connect_to(rd_kafka_t *rk, int32_t id, rd_ts_t end) {
 }
 
 /* Blocks. For a flexible version (KIP-482), librdkafka adds the tagged fields at the end of `body`.
- * The caller frees `*reply` with rd_kafka_mem_free. */
+ * `*reply` is the body of the response, which the caller frees with rd_kafka_mem_free. */
 rd_kafka_resp_err_t sluice_request(rd_kafka_t *rk,
                                    int32_t broker,
                                    int16_t api_key,
@@ -88,4 +88,52 @@ rd_kafka_resp_err_t sluice_request(rd_kafka_t *rk,
         *reply      = response.body;
         *reply_size = response.size;
         return response.err;
+}
+
+/* Blocks. Like rd_kafka_metadata, which takes only one topic or all. There must be at least one name,
+ * and none twice. The caller frees `*metadata` with rd_kafka_metadata_destroy. */
+rd_kafka_resp_err_t sluice_metadata(rd_kafka_t *rk,
+                                    const char *const *names,
+                                    size_t count,
+                                    int timeout_ms,
+                                    const struct rd_kafka_metadata **metadata) {
+        const rd_ts_t end = rd_timeout_init(timeout_ms);
+        rd_kafka_resp_err_t err;
+
+        do {
+                rd_kafka_broker_t *rkb = connect_to(rk, -1, end);
+                rd_kafka_q_t *replies;
+                rd_kafka_op_t *rko;
+                rd_list_t topics;
+                size_t i;
+
+                if (!rkb)
+                        return RD_KAFKA_RESP_ERR__TRANSPORT;
+                rd_list_init(&topics, (int)count, rd_free);
+                for (i = 0; i < count; i++)
+                        rd_list_add(&topics, rd_strdup(names[i]));
+                replies = rd_kafka_q_new(rk);
+                rko     = rd_kafka_op_new(RD_KAFKA_OP_METADATA);
+                rd_kafka_op_set_replyq(rko, replies, 0);
+                rko->rko_u.metadata.force = 1;
+                rd_kafka_MetadataRequest(rkb, &topics, NULL, "application requested",
+                                         rd_false /* create topics */, rd_false /* update the group */,
+                                         -1 /* same subscription */, rd_false /* racks */, rko);
+                rd_list_destroy(&topics);
+                rd_kafka_broker_destroy(rkb);
+
+                rko = rd_kafka_q_pop(replies, rd_timeout_remains_us(end), 0);
+                rd_kafka_q_destroy_owner(replies);
+                if (!rko)
+                        return RD_KAFKA_RESP_ERR__TIMED_OUT;
+                err = rko->rko_err;
+                if (!err) {
+                        *metadata               = rko->rko_u.metadata.md;
+                        rko->rko_u.metadata.md  = NULL;
+                        rko->rko_u.metadata.mdi = NULL;
+                }
+                rd_kafka_op_destroy(rko);
+                /* The client has dropped that broker, for example a bootstrap server. */
+        } while (err == RD_KAFKA_RESP_ERR__DESTROY_BROKER);
+        return err;
 }

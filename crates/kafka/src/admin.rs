@@ -166,6 +166,18 @@ impl Admin<'_> {
         .await
     }
 
+    /// Returns the partitions of those topics that exist, with one request.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request for one of the topics, or does not respond in time.
+    pub async fn partitions(
+        &self,
+        topics: Vec<TopicName>,
+    ) -> Result<BTreeMap<TopicName, Vec<PartitionMetadata>>, Error> {
+        self.run(move |cluster, deadline| cluster.describe_partitions(&topics, deadline))
+            .await
+    }
+
     /// Returns where the logs begin and end for `read_committed`. Partitions without a leader are
     /// left out.
     ///
@@ -266,10 +278,7 @@ impl Admin<'_> {
     ) -> Result<PartitionMap<Option<LogBounds>>, Error> {
         self.run(move |cluster, deadline| {
             let cluster = cluster.uncommitted()?;
-            let mut counts = BTreeMap::new();
-            for topic in topics {
-                counts.extend(cluster.describe_topics(&[topic], deadline)?);
-            }
+            let counts = cluster.describe_topics(&topics, deadline)?;
             let all = Partitions::all_of(&counts);
             let lookup = cluster.offset_lookup();
             let mut bounds = look_up_each(all.clone(), |rest| {
@@ -355,11 +364,36 @@ impl Admin<'_> {
             return Ok(BTreeMap::new());
         }
         self.run(move |cluster, deadline| {
-            match ffi::topic_configs(cluster.native(), topic.as_str(), deadline.remaining()) {
+            let topics = vec![topic];
+            let found = ffi::topic_configs(cluster.native(), &topics, deadline.remaining());
+            match found.and_then(|mut found| found.pop().unwrap_or(Err(Code::BadMessage))) {
                 Err(Code::TopicAuthorizationFailed) => Ok(BTreeMap::new()),
-                Err(Code::UnknownTopicOrPartition) => Err(Error::TopicNotFound(vec![topic])),
+                Err(Code::UnknownTopicOrPartition) => Err(Error::TopicNotFound(topics)),
                 configs => configs.map_err(code_to_error),
             }
+        })
+        .await
+    }
+
+    /// Returns the values of one setting in those topics for which Kafka shows it, with one request.
+    ///
+    /// # Errors
+    /// If Kafka does not respond in time.
+    pub async fn topic_config_values(
+        &self,
+        topics: &BTreeSet<TopicName>,
+        name: &'static str,
+    ) -> Result<Vec<String>, Error> {
+        if self.kafka.config.has_embedded_broker || topics.is_empty() {
+            return Ok(Vec::new());
+        }
+        let topics = Vec::from_iter(topics.iter().cloned());
+        self.run(move |cluster, deadline| {
+            let found = ffi::topic_configs(cluster.native(), &topics, deadline.remaining());
+            let shown = found.map_err(code_to_error)?.into_iter().flatten();
+            Ok(shown
+                .filter_map(|mut configs| configs.remove(name))
+                .collect())
         })
         .await
     }

@@ -52,7 +52,7 @@ pub use producer::{
     RefusedRecords,
 };
 pub use reader::{
-    Fetched, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader, TailRecords,
-    TailWriter, TopicLog, TopicTail,
+    Fetched, FetchedPartitions, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader,
+    TailRecords, TailWriter, TopicLog, TopicTail, WantedOffsets,
 };
 pub use sample_broker::SampleBroker;

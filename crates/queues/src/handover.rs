@@ -7,22 +7,22 @@
 //!
 //! A consumer would run a delayed message at once, so such a message prevents the handover. The scan does not
 //! find those behind an open transaction, or beyond its memory. Each check therefore reads what the scan has
-//! not, up to where the partitions end when the request arrives.
+//! not, up to where the partitions end when the request arrives. That can take many requests, so the workers
+//! get all messages until a check has passed for the first time.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_kafka::{Error as KafkaError, Fetched, ReadPattern, Record};
+use sluice_kafka::{Error as KafkaError, ReadPattern, Record};
 use sluice_types::{IsolationLevel, Offsets, QueueGroup, TopicPartition};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::delivery_time::DeliveryTime;
 use crate::engine::SourceRange;
-use crate::search::FETCH_BYTES;
+use crate::search::{Batch, FETCH_BYTES};
 use crate::shared::Inner;
-use crate::state::{Id, SourceId};
+use crate::state::SourceId;
 use crate::{Error, MessageState, Queue};
 
 /// For how long after a request the queue delivers only the gaps.
@@ -80,7 +80,6 @@ impl HandoverProgress {
 }
 
 /// The result of a search in the records that were not scanned.
-#[derive(Default)]
 struct UnreadRecords {
     delayed: Option<PendingMessage>,
     unchecked: u64,
@@ -91,26 +90,31 @@ impl UnreadRecords {
         self.delayed.is_none() && self.unchecked == 0
     }
 
-    fn add_to(self, state: HandoverState) -> HandoverState {
-        let gaps = match state {
-            HandoverState::Ready(_) if self.allows_handover() => return state,
-            HandoverState::Ready(_) => HandoverGaps {
-                count: u64::from(self.delayed.is_some()),
-                slowest: self.delayed,
-                ..HandoverGaps::default()
-            },
-            HandoverState::Waiting(gaps) => gaps,
-        };
-        HandoverState::Waiting(HandoverGaps {
+    fn into_gaps(self) -> HandoverGaps {
+        HandoverGaps {
+            count: u64::from(self.delayed.is_some()),
+            slowest: self.delayed,
+            dead_letters: 0,
             unchecked: self.unchecked,
-            ..gaps
-        })
+        }
+    }
+
+    fn add_to(self, state: HandoverState) -> HandoverState {
+        match state {
+            HandoverState::Ready(_) if self.allows_handover() => state,
+            HandoverState::Ready(_) => HandoverState::Waiting(self.into_gaps()),
+            HandoverState::Waiting(gaps) => HandoverState::Waiting(HandoverGaps {
+                unchecked: self.unchecked,
+                ..gaps
+            }),
+        }
     }
 }
 
 impl Queue {
     /// Delivers only the messages that a consumer would skip, and waits until they have ended or the time
-    /// is over. Ten seconds after the last call, the queue delivers all messages again.
+    /// is over. Ten seconds after the last call, the queue delivers all messages again. It begins only once
+    /// the unread records are known to have no delayed message.
     ///
     /// # Errors
     /// [`Error::ForeignConsumers`], [`Error::GroupAhead`], [`Error::Closed`], and those of Kafka.
@@ -119,6 +123,16 @@ impl Queue {
         this.require_all_partitions().await?;
         this.group.lock().await.require_unused(this).await?;
         let unread = this.check_unread(wait_until).await?;
+        if !unread.allows_handover() && !this.lock().engine.sources().is_handing_over() {
+            // The client repeats its request at once.
+            sleep_until(wait_until).await;
+            let mut shared = this.lock();
+            shared.handover.renew();
+            return Ok(HandoverState::Waiting(HandoverGaps {
+                dead_letters: shared.engine.sources().open_dead_letters(),
+                ..unread.into_gaps()
+            }));
+        }
         loop {
             let state = this.advance_handover();
             let is_ready = matches!(state, HandoverState::Ready(_)) && unread.allows_handover();
@@ -177,58 +191,68 @@ impl Inner {
     /// [`advance_handover`](Self::advance_handover), which sees those that the scan takes meanwhile.
     async fn check_unread(&self, read_until: Instant) -> Result<UnreadRecords, Error> {
         let ranges = self.lock().engine.sources().topic_ranges();
-        let mut unread = UnreadRecords::default();
-        for range in ranges {
-            while let Some(offsets) = self.unchecked_part(&range) {
-                if unread.delayed.is_some() || Instant::now() >= read_until {
-                    unread.unchecked += offsets.end.abs_diff(offsets.start);
-                    break;
-                }
-                unread.delayed = self.check_next_records(&range, offsets).await?;
+        let mut delayed = None;
+        loop {
+            let left = self.unchecked_parts(&ranges);
+            if left.is_empty() || delayed.is_some() || Instant::now() >= read_until {
+                let counts = left
+                    .iter()
+                    .map(|it| it.offsets.end.abs_diff(it.offsets.start));
+                let unchecked = counts.sum();
+                return Ok(UnreadRecords { delayed, unchecked });
             }
+            delayed = self.check_next_records(&left).await?;
         }
-        Ok(unread)
     }
 
-    fn unchecked_part(&self, range: &SourceRange) -> Option<Range<i64>> {
+    fn unchecked_parts(&self, ranges: &[SourceRange]) -> Vec<SourceRange> {
         let shared = self.lock();
-        let scanned = shared.engine.view().state.sources[&range.source].next;
-        let checked = shared.handover.checked.get(&range.source).copied();
-        let start = checked.unwrap_or(0).max(scanned).max(range.offsets.start);
-        (start < range.offsets.end).then_some(start..range.offsets.end)
+        let mut parts = ranges.to_vec();
+        for part in &mut parts {
+            let scanned = shared.engine.view().state.sources[&part.source].next;
+            let checked = shared.handover.checked.get(&part.source).copied();
+            part.offsets.start = checked.unwrap_or(0).max(scanned).max(part.offsets.start);
+        }
+        parts.retain(|part| !part.offsets.is_empty());
+        parts
     }
 
-    /// Checks the records of one fetch. Returns the first that is delayed.
+    /// Checks the records of one fetch from all these ranges. Returns one that is delayed.
     async fn check_next_records(
         &self,
-        range: &SourceRange,
-        offsets: Range<i64>,
+        ranges: &[SourceRange],
     ) -> Result<Option<PendingMessage>, Error> {
         let _turn = self.searching.lock().await;
         let _memory = self.parts.memory.reserve_in_transit(FETCH_BYTES);
-        let pattern = ReadPattern::Ranges(self.isolation_of_check());
+        let pattern = ReadPattern::Search(self.isolation_of_check());
+        let wanted = ranges.iter().map(SourceRange::wanted).collect();
         let storage = &self.parts.storage;
-        let fetching = storage.fetch(pattern, range.at.clone(), vec![offsets], FETCH_BYTES);
-        let Fetched { records, end } = match fetching.await {
+        let fetched = storage
+            .fetch_partitions(pattern, wanted, FETCH_BYTES)
+            .await?;
+        match fetched.error {
             // An open transaction may hold the records back. They stay unchecked.
-            Err(KafkaError::KafkaTimeout) => return Ok(None),
-            fetched => fetched?,
-        };
+            None | Some(KafkaError::KafkaTimeout) => {}
+            Some(error) => return Err(error.into()),
+        }
 
-        let source = range.source;
         let now_ms = self.parts.clock.earliest().as_millis();
         let mut shared = self.lock();
-        let first = records
-            .iter()
-            .filter_map(|record| describe_if_delayed(record, now_ms))
-            .find(|message| {
-                let offset = message.offset;
-                shared.engine.sources().is_unread(Id { source, offset })
-            });
-        let checked = first.as_ref().map_or(end, |message| message.offset);
-        shared.handover.checked.insert(source, checked);
+        let mut delayed = None;
+        for (range, fetched) in ranges.iter().zip(fetched.partitions) {
+            let batch = Batch::new(range, fetched);
+            let sources = shared.engine.sources();
+            let first = batch
+                .records
+                .iter()
+                .filter(|record| sources.is_unread(batch.id_of(record)))
+                .find_map(|record| describe_if_delayed(record, now_ms));
+            let checked = first.as_ref().map_or(batch.offsets.end, |it| it.offset);
+            shared.handover.checked.insert(batch.source, checked);
+            delayed = delayed.or(first);
+        }
         shared.handover.renew();
-        Ok(first)
+        Ok(delayed)
     }
 
     /// Reading past an open transaction also returns aborted records. They prevent the handover until the scan

@@ -13,7 +13,6 @@ mod log_topic;
 mod topics;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +21,8 @@ use sluice_formats::RecordEncoder;
 use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{
-    Compression, Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig,
-    ReadPattern, Record, RecordWriter,
+    Compression, Error as KafkaError, FetchedPartitions, Followed, Kafka, NewRecord,
+    ProducerConfig, ReadPattern, Record, RecordWriter, WantedOffsets,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -235,14 +234,13 @@ impl Storage for KafkaStorage {
         results
     }
 
-    async fn fetch(
+    async fn fetch_partitions(
         &self,
         pattern: ReadPattern,
-        at: TopicPartition,
-        wanted: Vec<Range<i64>>,
+        wanted: Vec<WantedOffsets>,
         max_bytes: u64,
-    ) -> Result<Fetched, KafkaError> {
-        self.readers.fetch(pattern, at, wanted, max_bytes).await
+    ) -> Result<FetchedPartitions, KafkaError> {
+        self.readers.fetch(pattern, wanted, max_bytes).await
     }
 
     async fn follow(

@@ -3,7 +3,7 @@
 //! ```text
 //!   queue.rs               the requests. Each gets its response after the next write to the delivery log
 //!     ├─ lookup.rs, repair.rs, cancel.rs, replay.rs, redrive.rs   those of operators
-//!     │    └─ selector.rs, unfinished.rs, search.rs   how they choose and find messages
+//!     │    └─ selector.rs, unfinished.rs, search.rs, window.rs   how they choose and find messages
 //!     ├─ group.rs            commits its progress to its Kafka group, and notices consumers there
 //!     ├─ handover.rs         hands that group over to consumers
 //!     ├─ received.rs         messages on their way to a worker
@@ -53,6 +53,7 @@ mod storage;
 mod tasks;
 mod time;
 mod unfinished;
+mod window;
 
 pub use backpressure::{Backpressure, Traffic};
 pub use dead_letters::DeadLetterAction;

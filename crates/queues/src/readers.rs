@@ -1,13 +1,14 @@
 //! Keeps the Kafka consumers of one queue, one for each pattern of reading, while they are used.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_kafka::{Error, Fetched, Followed, Kafka, ReadPattern, RecordReader};
+use sluice_kafka::{
+    Error, FetchedPartitions, Followed, Kafka, ReadPattern, RecordReader, WantedOffsets,
+};
 use sluice_runtime::Deadline;
-use sluice_types::{IsolationLevel, Offsets, TopicPartition};
+use sluice_types::{IsolationLevel, Offsets};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -70,16 +71,15 @@ impl Readers {
     pub(crate) async fn fetch(
         &self,
         pattern: ReadPattern,
-        at: TopicPartition,
-        wanted: Vec<Range<i64>>,
+        wanted: Vec<WantedOffsets>,
         max_bytes: u64,
-    ) -> Result<Fetched, Error> {
+    ) -> Result<FetchedPartitions, Error> {
         let lazy = self.get(pattern);
         let _turn = lazy.turn.lock().await;
         let open = || RecordReader::open(&self.kafka, pattern);
         let reader = lazy.reader.get_or_try_init(open).await?;
         let deadline = Deadline::after(FETCH_TIMEOUT);
-        reader.fetch(at, wanted, max_bytes, deadline).await
+        reader.fetch(wanted, max_bytes, deadline).await
     }
 
     pub(crate) async fn follow(

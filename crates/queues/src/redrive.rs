@@ -12,9 +12,10 @@ use tokio::time::Instant;
 
 use crate::engine::{Engine, Match, SourceRange};
 use crate::reason::kind_of;
-use crate::search::{BackwardScan, SearchBudget, SearchPart};
+use crate::search::{BackwardScan, Batch, SearchBudget, SearchPart};
 use crate::shared::Inner;
-use crate::state::{Ending, Id};
+use crate::state::{Ending, Id, SourceId};
+use crate::window::Window;
 use crate::{
     BulkRequest, DeadLetter, DeadLetterAction, Error, PageRequest, Queue, ReasonCount,
     ReasonCounts, ResultPage, SearchCursor, Selector, TakenDeadLetters,
@@ -64,6 +65,40 @@ impl Selected {
         engine
             .repairs()
             .close_dead_letters(id.source, id.offset..id.offset + 1);
+    }
+}
+
+/// What a redrive or a discard has found in a batch.
+struct Selection {
+    source: SourceId,
+    dead_letters: Vec<Selected>,
+    /// The other offsets that it closes.
+    closed: RangeSet<i64>,
+}
+
+impl Selection {
+    /// Returns the number of dead letters that count. `wall` is a time that has passed.
+    fn take(
+        mut self,
+        request: &BulkRequest,
+        action: DeadLetterAction,
+        engine: &mut Engine,
+        wall: Timestamp,
+    ) -> u64 {
+        let sources = engine.sources();
+        self.dead_letters
+            .retain(|found| sources.is_unread(found.id) && sources.is_active(found.job.source));
+        let mut count = 0;
+        for dead_letter in self.dead_letters {
+            count += u64::from(dead_letter.counts_for(action, engine));
+            if !request.is_preview {
+                dead_letter.take(action, engine, wall);
+            }
+        }
+        for offsets in self.closed {
+            engine.repairs().close_dead_letters(self.source, offsets);
+        }
+        count
     }
 }
 
@@ -242,37 +277,34 @@ impl Queue {
         let this = &*self.0;
         let _alone = this.reviving.lock().await;
         let mut cursor = SearchCursor::within(PART, request.after.as_ref())?;
-        let ranges = self.open_ranges(&cursor).await?;
+        let mut ranges = Vec::from(self.open_ranges(&cursor).await?);
+        ranges.retain(|range| !range.offsets.is_empty());
         this.check_selector_of_action(&request.selector)?;
         let mut taken = TakenDeadLetters::default();
         let mut has_advanced = false;
-        for mut range in ranges {
-            while !range.offsets.is_empty() {
-                cursor.continue_with(Some(&range));
-                let is_late = deadline < Instant::now() + STEP_TIME;
-                let is_full =
-                    !request.is_preview && !self.has_memory_to_take(&request.selector, action);
-                if has_advanced && (is_late || is_full) {
+        let mut window = Window::new(FETCH_BYTES);
+        while !cursor.continue_with(ranges.first()) {
+            let is_late = deadline < Instant::now() + STEP_TIME;
+            let is_full =
+                !request.is_preview && !self.has_memory_to_take(&request.selector, action);
+            if has_advanced && (is_late || is_full) {
+                taken.next = Some(cursor);
+                return Ok(taken);
+            }
+            if is_full {
+                return Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
+            }
+            let taking = self.take_first_of(&mut ranges, &mut window, &mut cursor, request, action);
+            match taking.await {
+                Ok(count) => taken.count += count,
+                // This error would tell the client that nothing has changed.
+                Err(Error::Kafka(_)) if has_advanced => {
                     taken.next = Some(cursor);
                     return Ok(taken);
                 }
-                if is_full {
-                    return Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
-                }
-                match self
-                    .take_first_of(&mut range, &mut cursor, request, action)
-                    .await
-                {
-                    Ok(count) => taken.count += count,
-                    // This error would tell the client that nothing has changed.
-                    Err(Error::Kafka(_)) if has_advanced => {
-                        taken.next = Some(cursor);
-                        return Ok(taken);
-                    }
-                    Err(error) => return Err(error),
-                }
-                has_advanced = true;
+                Err(error) => return Err(error),
             }
+            has_advanced = true;
         }
         taken.is_complete = !cursor.is_partial;
         Ok(taken)
@@ -287,28 +319,52 @@ impl Queue {
         can_close && (!adds_many || capacity.has_memory_for_backlogs())
     }
 
-    /// Takes the selected dead letters of one fetch, and shortens the range. Returns their number.
+    /// Takes the selected dead letters of one fetch, and removes what it has covered from the ranges. Returns
+    /// their number.
     async fn take_first_of(
         &self,
-        range: &mut SourceRange,
+        ranges: &mut Vec<SourceRange>,
+        window: &mut Window,
         cursor: &mut SearchCursor,
         request: &BulkRequest,
         action: DeadLetterAction,
     ) -> Result<u64, Error> {
         let this = &*self.0;
+        let reading = this.read_forward(window, IsolationLevel::ReadUncommitted, ranges);
+        let batches = reading.await?;
+        if batches.iter().any(Batch::has_gaps) {
+            this.refresh_metadata().await?;
+        }
+        let mut selections = Vec::new();
+        for (batch, range) in batches.into_iter().zip(ranges.iter_mut()) {
+            range.offsets.start = batch.offsets.end;
+            selections.push(self.select_in(batch, cursor, request).await?);
+        }
+        ranges.retain(|range| !range.offsets.is_empty());
+        let wall = this.parts.clock.earliest();
+        let count = this.change(|engine| {
+            let take = |selection: Selection| selection.take(request, action, engine, wall);
+            selections.into_iter().map(take).sum()
+        });
+        this.flush().await?;
+        Ok(count)
+    }
+
+    async fn select_in(
+        &self,
+        batch: Batch,
+        cursor: &mut SearchCursor,
+        request: &BulkRequest,
+    ) -> Result<Selection, Error> {
+        let this = &*self.0;
         let selector = &request.selector;
-        let storage = &this.parts.storage;
-        let fetching = storage.fetch_range(range.at.clone(), range.offsets.clone(), FETCH_BYTES);
-        let fetched = fetching.await?;
-        let covered = range.offsets.start..fetched.end.min(range.offsets.end);
-        this.explain_gaps(&covered, &fetched.records).await?;
         // Records that are not the queue's would otherwise be counted for good.
         let mut closed = RangeSet::new();
-        if selects_all_earlier(selector) && !request.is_preview && !covered.is_empty() {
-            closed.insert(covered.clone());
+        if selects_all_earlier(selector) && !request.is_preview && !batch.offsets.is_empty() {
+            closed.insert(batch.offsets);
         }
         let mut selected = Vec::new();
-        for record in fetched.records {
+        for record in batch.records {
             let offset = record.offset.get();
             if selector
                 .dead_before
@@ -321,7 +377,7 @@ impl Queue {
                 closed.remove(offset..offset + 1);
                 selected.push(Selected {
                     id: Id {
-                        source: range.source,
+                        source: batch.source,
                         offset,
                     },
                     job: dead_letter.job,
@@ -329,25 +385,11 @@ impl Queue {
                 });
             }
         }
-        let wall = this.parts.clock.earliest();
-        let mut count = 0;
-        this.change(|engine| {
-            let sources = engine.sources();
-            selected
-                .retain(|found| sources.is_unread(found.id) && sources.is_active(found.job.source));
-            for dead_letter in selected {
-                count += u64::from(dead_letter.counts_for(action, engine));
-                if !request.is_preview {
-                    dead_letter.take(action, engine, wall);
-                }
-            }
-            for offsets in closed {
-                engine.repairs().close_dead_letters(range.source, offsets);
-            }
-        });
-        range.offsets.start = covered.end;
-        this.flush().await?;
-        Ok(count)
+        Ok(Selection {
+            source: batch.source,
+            dead_letters: selected,
+            closed,
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads partitions from their ends for operators, a bounded part in each request.
+//! Reads partitions for operators, a bounded part in each request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use sluice_kafka::{Error as KafkaError, ReadPattern, Record};
+use sluice_kafka::{Error as KafkaError, Fetched, ReadPattern, Record};
 use sluice_types::{IsolationLevel, Partitions, TopicName};
 use tokio::time::{Instant, timeout_at};
 
@@ -16,6 +16,7 @@ use crate::engine::{Engine, Match, SourceRange};
 use crate::log::encode;
 use crate::shared::Inner;
 use crate::state::{Entry, Id, SourceId, Stored};
+use crate::window::Window;
 use crate::{Error, Position, Searched, Selector};
 
 /// What one request can read.
@@ -24,9 +25,6 @@ const MAX_BYTES: u64 = 64 << 20;
 const MAX_TIME: Duration = Duration::from_secs(5);
 /// The most bytes of one fetch.
 pub(crate) const FETCH_BYTES: u64 = 2 << 20;
-/// How many offsets the first fetch of a scan covers, and how many a later one can.
-const FIRST_WINDOW: i64 = 500;
-const MAX_WINDOW: i64 = 20_000;
 /// The most jobs that a cursor remembers.
 const MAX_LISTED: usize = 256;
 /// How long a request waits until the queue has scanned the newest records.
@@ -201,13 +199,29 @@ impl SearchBudget {
     }
 }
 
-/// Consecutive records of a source, the newest first.
+/// The records that a source has in a range of offsets.
 pub(crate) struct Batch {
     pub source: SourceId,
+    pub offsets: Range<i64>,
     pub records: Vec<Record>,
 }
 
 impl Batch {
+    /// Returns the batch for what was fetched from the start of a range.
+    pub(crate) fn new(range: &SourceRange, fetched: Fetched) -> Self {
+        Self {
+            source: range.source,
+            offsets: range.offsets.start..fetched.end.min(range.offsets.end),
+            records: fetched.records,
+        }
+    }
+
+    /// Returns whether some offsets have no record. If Kafka has deleted their records, a refresh of the
+    /// metadata counts them as lost, but only before the queue has passed them.
+    pub(crate) fn has_gaps(&self) -> bool {
+        (self.records.len() as i64) < self.offsets.end - self.offsets.start
+    }
+
     pub(crate) fn id_of(&self, record: &Record) -> Id {
         Id {
             source: self.source,
@@ -221,62 +235,69 @@ pub(crate) struct BackwardScan<'a> {
     queue: &'a Inner,
     isolation: IsolationLevel,
     ranges: VecDeque<SourceRange>,
-    window: i64,
+    window: Window,
+    /// The rest of the last fetch: the ends of the next ranges.
+    batches: VecDeque<Batch>,
 }
 
 impl<'a> BackwardScan<'a> {
     pub(crate) fn new(
         queue: &'a Inner,
         isolation: IsolationLevel,
-        ranges: VecDeque<SourceRange>,
+        mut ranges: VecDeque<SourceRange>,
     ) -> Self {
+        ranges.retain(|range| !range.offsets.is_empty());
         Self {
             queue,
             isolation,
             ranges,
-            window: FIRST_WINDOW,
+            window: Window::new(FETCH_BYTES),
+            batches: VecDeque::new(),
         }
     }
 
-    /// Returns the next records; `None` at the end of the ranges, and when the budget is spent.
+    /// Returns the next records, the newest first; `None` at the end of the ranges, and when the budget is
+    /// spent.
     pub(crate) async fn next(&mut self, budget: &mut SearchBudget) -> Result<Option<Batch>, Error> {
-        while self.ranges.front().is_some_and(|it| it.offsets.is_empty()) {
+        if self.ranges.front().is_some_and(|it| it.offsets.is_empty()) {
             self.ranges.pop_front();
         }
-        let Some(range) = self.ranges.front_mut().filter(|_| !budget.is_spent()) else {
+        if self.batches.is_empty() && !self.ranges.is_empty() && !budget.is_spent() {
+            self.fetch(budget).await?;
+        }
+        let Some(mut batch) = self.batches.pop_front() else {
             return Ok(None);
         };
-        let parts = &self.queue.parts;
-        let _turn = self.queue.searching.lock().await;
-        let _memory = parts.memory.reserve_in_transit(FETCH_BYTES);
-        let pattern = ReadPattern::Ranges(self.isolation);
-        let end = range.offsets.end;
+        self.ranges[0].offsets.end = batch.offsets.start;
+        budget.note_searched(&batch.records);
+        batch.records.reverse();
+        Ok(Some(batch))
+    }
+
+    /// Fetches at least one batch.
+    async fn fetch(&mut self, budget: &mut SearchBudget) -> Result<(), Error> {
+        let queue = self.queue;
+        let _turn = queue.searching.lock().await;
+        let _memory = queue.parts.memory.reserve_in_transit(FETCH_BYTES);
         // Kafka only reads forward. If a window does not fit into one fetch, a smaller one is tried.
-        loop {
-            let start = range.offsets.start.max(end - self.window);
-            let wanted = std::iter::once(start..end).collect();
-            let fetching = parts
-                .storage
-                .fetch(pattern, range.at.clone(), wanted, FETCH_BYTES);
-            let fetched = fetching.await?;
-            let bytes: u64 = fetched.records.iter().map(Record::size).sum();
-            if fetched.end < end {
-                budget.bytes += bytes;
-                self.window = ((fetched.end - start) / 2).max(1);
-                continue;
+        while self.batches.is_empty() {
+            let mut ranges = Vec::from(self.ranges.clone());
+            let first = &mut ranges[0].offsets;
+            let window_start = first.end - self.window.offsets();
+            if first.start < window_start {
+                first.start = window_start;
+                ranges.truncate(1);
             }
-            if bytes < FETCH_BYTES / 2 {
-                self.window = (2 * self.window).min(MAX_WINDOW);
+            let reading = queue.read_forward(&mut self.window, self.isolation, &ranges);
+            for (batch, range) in reading.await?.into_iter().zip(&ranges) {
+                if batch.offsets == range.offsets {
+                    self.batches.push_back(batch);
+                } else {
+                    budget.bytes += batch.records.iter().map(Record::size).sum::<u64>();
+                }
             }
-            range.offsets.end = start;
-            budget.note_searched(&fetched.records);
-            let mut records = fetched.records;
-            records.reverse();
-            return Ok(Some(Batch {
-                source: range.source,
-                records,
-            }));
         }
+        Ok(())
     }
 
     /// Lets the scan continue at a record of the last batch.
@@ -284,6 +305,7 @@ impl<'a> BackwardScan<'a> {
         if let Some(range) = self.ranges.front_mut() {
             range.offsets.end = record.offset.get() + 1;
         }
+        self.batches.clear();
     }
 
     /// Returns the range in which the scan continues; `None` if it is complete.
@@ -293,9 +315,31 @@ impl<'a> BackwardScan<'a> {
 }
 
 impl Inner {
+    /// Reads these ranges from their starts, as far as one fetch goes. None may be empty. Returns a batch
+    /// for each of the first few, the oldest record first. Only the last batch can end before its range.
+    pub(crate) async fn read_forward(
+        &self,
+        window: &mut Window,
+        isolation: IsolationLevel,
+        ranges: &[SourceRange],
+    ) -> Result<Vec<Batch>, Error> {
+        let wanted = Vec::from_iter(ranges.iter().map(SourceRange::wanted));
+        let pattern = ReadPattern::Search(isolation);
+        let fetching = window.fetch(&*self.parts.storage, pattern, &wanted);
+        let mut batches = Vec::new();
+        for (fetched, range) in fetching.await?.into_iter().zip(ranges) {
+            let is_complete = fetched.end >= range.offsets.end;
+            batches.push(Batch::new(range, fetched));
+            if !is_complete {
+                break;
+            }
+        }
+        Ok(batches)
+    }
+
     /// Returns the record at a position, if the queue would read one there.
     pub(crate) async fn record_at(&self, position: &Position) -> Result<Option<Record>, Error> {
-        let pattern = ReadPattern::Ranges(self.lock().engine.spec().isolation_level);
+        let pattern = ReadPattern::Search(self.lock().engine.spec().isolation_level);
         let offset = position.offset.get();
         let wanted = std::iter::once(offset..offset + 1).collect();
         let fetching = self
@@ -319,18 +363,6 @@ impl Inner {
         ranges
             .iter()
             .any(|it| it.at == position.at && it.offsets.end <= position.offset.get())
-    }
-
-    /// Has the offsets that a fetch has skipped counted as lost, if Kafka has deleted their records.
-    pub(crate) async fn explain_gaps(
-        &self,
-        covered: &Range<i64>,
-        records: &[Record],
-    ) -> Result<(), Error> {
-        if (records.len() as i64) < covered.end - covered.start {
-            self.refresh_metadata().await?;
-        }
-        Ok(())
     }
 
     /// Shortens ranges of the topics to the offsets that can have selected records. A time gives no end,

@@ -57,7 +57,7 @@ pub(crate) struct Inner {
     /// Held by redrives, discards and the start of a replay, so that no job gets two messages.
     pub reviving: tokio::sync::Mutex<()>,
     /// Held while a search fetches records. However many searches run, they reserve the memory of one
-    /// fetch, and the queue's own reads wait for only one.
+    /// fetch.
     pub searching: tokio::sync::Mutex<()>,
     /// A token that is cloned for each response that is being sent.
     pub sending: Arc<()>,

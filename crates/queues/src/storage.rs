@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use async_trait::async_trait;
-use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern, Record};
+use sluice_kafka::{
+    Error, Fetched, FetchedPartitions, Followed, NewRecord, ReadPattern, Record, WantedOffsets,
+};
 use sluice_types::{
     IsolationLevel, Offset, Offsets, PartitionMap, Partitions, QueueGroup, QueueSpec, Timestamp,
     TopicId, TopicName, TopicPartition,
@@ -80,13 +82,25 @@ pub trait Storage: Send + Sync + 'static {
 
     /// See [`RecordReader::fetch`](sluice_kafka::RecordReader::fetch). Calls with the same pattern wait
     /// for each other.
+    async fn fetch_partitions(
+        &self,
+        pattern: ReadPattern,
+        wanted: Vec<WantedOffsets>,
+        max_bytes: u64,
+    ) -> Result<FetchedPartitions, Error>;
+
+    /// Fetches sorted ranges of one partition. Fails unless it advances.
     async fn fetch(
         &self,
         pattern: ReadPattern,
         at: TopicPartition,
-        wanted: Vec<Range<i64>>,
+        ranges: Vec<Range<i64>>,
         max_bytes: u64,
-    ) -> Result<Fetched, Error>;
+    ) -> Result<Fetched, Error> {
+        let wanted = vec![WantedOffsets { at, ranges }];
+        let fetched = self.fetch_partitions(pattern, wanted, max_bytes).await?;
+        Ok(fetched.into_result()?.swap_remove(0))
+    }
 
     /// Fetches one range, including the records of open and aborted transactions.
     async fn fetch_range(

@@ -4,15 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sluice_kafka::{ReadPattern, Record};
-use sluice_types::QueueSpec;
+use sluice_kafka::{Error as KafkaError, ReadPattern, Record};
+use sluice_types::{IsolationLevel, QueueSpec};
 use tokio::time::Instant;
 
-use crate::engine::{Match, Unfinished};
+use crate::engine::{Load, Match, Unfinished};
 use crate::message::deliver_at;
 use crate::search::{FETCH_BYTES, SearchBudget, SearchPart};
 use crate::shared::Inner;
 use crate::state::{Id, MessageMeta, PageEntries, Stored};
+use crate::window::Window;
 use crate::{Error, MessageState, SearchCursor, Selector};
 
 /// The most messages in memory that one step examines.
@@ -52,6 +53,7 @@ pub(crate) struct Search<'a> {
     /// A step moves it only if it succeeds.
     pub cursor: SearchCursor,
     purpose: Purpose,
+    window: Window,
 }
 
 /// The messages of a step that the selector has been applied to.
@@ -87,6 +89,7 @@ impl<'a> Search<'a> {
             budget: SearchBudget::new(deadline),
             cursor,
             purpose,
+            window: Window::new(FETCH_BYTES),
         })
     }
 
@@ -103,45 +106,40 @@ impl<'a> Search<'a> {
     async fn step_in_unread(&mut self, room: usize) -> Result<Step, Error> {
         let queue = self.queue;
         let mut step = Step::default();
-        let range = queue
+        let ranges = queue
             .lock()
             .engine
             .lookup()
-            .next_unread(self.selector, self.cursor.next);
-        let Some(range) = range else {
+            .unread_ranges(self.selector, self.cursor.next);
+        if ranges.is_empty() {
             step.is_last = true;
             return Ok(step);
-        };
+        }
         let _turn = queue.searching.lock().await;
         let _memory = queue.parts.memory.reserve_in_transit(FETCH_BYTES);
-        let pattern = ReadPattern::Ranges(self.spec.isolation_level);
-        let fetching =
-            queue
-                .parts
-                .storage
-                .fetch(pattern, range.at, vec![range.offsets.clone()], FETCH_BYTES);
-        let fetched = fetching.await?;
-        self.budget.note_searched(&fetched.records);
-        let mut next = Id {
-            source: range.source,
-            offset: fetched.end.min(range.offsets.end),
-        };
-        for record in &fetched.records {
-            let id = Id {
-                source: range.source,
-                offset: record.offset.get(),
+        let reading = queue.read_forward(&mut self.window, self.spec.isolation_level, &ranges);
+        let batches = reading.await?;
+        let mut next = self.cursor.next;
+        'batches: for batch in &batches {
+            self.budget.note_searched(&batch.records);
+            for record in &batch.records {
+                let id = batch.id_of(record);
+                if step.selected.len() == room {
+                    next = id;
+                    break 'batches;
+                }
+                if self.matches_record(record).await?
+                    && let Some(mut found) = queue.describe_unread(id, record).await?
+                    && self.selector.matches_state(found.message.state)
+                {
+                    self.show_record(&mut found, record);
+                    step.selected.push(found);
+                }
+            }
+            next = Id {
+                source: batch.source,
+                offset: batch.offsets.end,
             };
-            if step.selected.len() == room {
-                next = id;
-                break;
-            }
-            if self.matches_record(record).await?
-                && let Some(mut found) = queue.describe_unread(id, record).await?
-                && self.selector.matches_state(found.message.state)
-            {
-                self.show_record(&mut found, record);
-                step.selected.push(found);
-            }
         }
         self.cursor.next = next;
         Ok(step)
@@ -266,33 +264,19 @@ impl<'a> Search<'a> {
         let queue = self.queue;
         let _turn = queue.searching.lock().await;
         let mut records = queue.lock().engine.lookup().take_cached(unloaded);
-        let load = queue
+        let loads = queue
             .lock()
             .engine
             .lookup()
             .plan_inspection(unloaded, FETCH_BYTES);
-        if let Some(load) = load {
-            let are_all_decided = candidates
-                .values()
-                .all(|found| found.matches != Match::Unknown);
-            match queue.fetch(&load).await {
-                Ok(loaded) => {
-                    self.budget
-                        .note_searched(loaded.records.iter().map(|loaded| &*loaded.record));
-                    let engine = &queue.lock().engine;
-                    records.extend(engine.lookup().take_loaded(
-                        unloaded,
-                        &load,
-                        loaded.end,
-                        &loaded.records,
-                    ));
-                }
-                // A list without keys is more useful in an outage than none.
-                Err(_) if are_all_decided => unloaded.clear(),
-                Err(error) => return Err(error),
-            }
-        } else {
-            unloaded.clear();
+        let are_all_decided = candidates
+            .values()
+            .all(|found| found.matches != Match::Unknown);
+        match self.fetch_records(&loads, unloaded).await {
+            Ok(fetched) => records.extend(fetched),
+            // A list without keys is more useful in an outage than none.
+            Err(_) if are_all_decided => unloaded.clear(),
+            Err(error) => return Err(error.into()),
         }
         for (id, record) in records {
             if let Some(candidate) = candidates.get_mut(&id) {
@@ -303,6 +287,38 @@ impl<'a> Search<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Fetches for the first few of these loads, and removes the messages that it has covered. Returns the
+    /// records that it has found for them.
+    async fn fetch_records(
+        &mut self,
+        loads: &[Load],
+        unloaded: &mut BTreeMap<Id, MessageMeta>,
+    ) -> Result<BTreeMap<Id, Arc<Record>>, KafkaError> {
+        let queue = self.queue;
+        let mut records = BTreeMap::new();
+        let Some(first) = loads.first() else {
+            // Kafka no longer has their records.
+            unloaded.clear();
+            return Ok(records);
+        };
+        let pattern = match first.at {
+            Some(_) => ReadPattern::Search(IsolationLevel::ReadUncommitted),
+            None => ReadPattern::FewRecords,
+        };
+        let wanted = Vec::from_iter(loads.iter().map(|load| queue.wanted_by(load)));
+        let _memory = queue.parts.memory.reserve_in_transit(FETCH_BYTES);
+        let fetching = self.window.fetch(&*queue.parts.storage, pattern, &wanted);
+        for (fetched, load) in fetching.await?.into_iter().zip(loads) {
+            let loaded = queue.restore_records(load, fetched);
+            self.budget
+                .note_searched(loaded.records.iter().map(|loaded| &*loaded.record));
+            let engine = &queue.lock().engine;
+            let lookup = engine.lookup();
+            records.extend(lookup.take_loaded(unloaded, load, loaded.end, &loaded.records));
+        }
+        Ok(records)
     }
 }
 

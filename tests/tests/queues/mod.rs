@@ -18,6 +18,7 @@
 //! configuration.rs     queues are created, changed and deleted
 //! delivery_log.rs      logs that are missing, have wrong settings or belong to another cluster
 //! nodes.rs             several nodes, which are killed, frozen, cut off and stopped
+//! round_trips.rs       many topics or partitions take no more requests to Kafka than one
 //! invalid_requests.rs  invalid requests
 //! broker_faults.rs     brokers that respond with errors or without records
 //! random_faults.rs     many workers, while nodes and brokers fail at random
@@ -44,6 +45,7 @@ mod receiving;
 mod redrive;
 mod repair;
 mod rolling_restart;
+mod round_trips;
 mod slow_workers;
 mod waiting_messages;
 

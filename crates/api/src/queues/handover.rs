@@ -36,7 +36,7 @@ pub struct HandoverResult {
     /// Where consumers continue; `null` unless `complete`.
     #[schema(required)]
     pub offsets: Option<ApiOffsets>,
-    /// How many messages must end first. There can be more among the `unchecked` records.
+    /// How many messages must end first. There can be more as long as records are `unchecked`.
     pub unfinished: u64,
     /// Whether a pause keeps the workers from getting these messages.
     pub paused: bool,

@@ -1,6 +1,6 @@
 //! Sends requests to Kafka that do not belong to a session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::topic_ids::topic_ids;
 use super::{ClosedOnDrop, Closer, ffi, known_brokers};
-use crate::admin::TopicSettings;
+use crate::admin::{PartitionMetadata, TopicSettings};
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
@@ -168,32 +168,40 @@ impl KafkaCluster {
         topics: &[TopicName],
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicName, i32>, Error> {
-        /// Up to this number, topics are requested one by one. For more, one request for all topics
-        /// is faster.
-        const MAX_SINGLE_REQUESTS: usize = 10;
-        let is_many = topics.len() > MAX_SINGLE_REQUESTS;
-        let all = if is_many {
-            self.list_topics(deadline)?
-        } else {
-            BTreeMap::new()
-        };
-        let known = topics.iter().filter_map(|topic| all.get_key_value(topic));
-        let mut counts: BTreeMap<_, _> = known
-            .map(|(topic, count)| (topic.clone(), *count))
-            .collect();
-        for topic in topics {
-            if counts.contains_key(topic) {
-                continue;
+        let described = self.describe_partitions(topics, deadline)?.into_iter();
+        let counts = described.map(|(topic, partitions)| (topic, count_as_i32(partitions.len())));
+        Ok(counts.collect())
+    }
+
+    /// Returns the partitions of those topics that Kafka has. One request covers all topics.
+    pub(crate) fn describe_partitions(
+        &self,
+        topics: &[TopicName],
+        deadline: Deadline,
+    ) -> Result<BTreeMap<TopicName, Vec<PartitionMetadata>>, Error> {
+        let mut described = BTreeMap::new();
+        let mut asked = BTreeSet::from_iter(topics);
+        while !asked.is_empty() {
+            let request = |wait| ffi::topics_metadata(self.native(), &asked, wait);
+            let metadata = self.ask_any_broker(deadline, request)?;
+            self.note_brokers(metadata.addresses);
+            let mut without_leaders = BTreeSet::new();
+            for topic in metadata.topics {
+                match topic.error {
+                    None => drop(described.insert(topic.name, topic.partitions)),
+                    Some(
+                        Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::InvalidTopic,
+                    ) => {}
+                    // A topic that is being created has no leaders for a short time.
+                    Some(Code::LeaderNotAvailable) if Instant::now() < deadline.instant() => {
+                        without_leaders.insert(topic.name);
+                    }
+                    Some(code) => return Err(code_to_error(code)),
+                }
             }
-            match self.partition_count(topic, deadline)? {
-                Some(count) => drop(counts.insert(topic.clone(), count)),
-                // Then the other topics that are not in the list do not exist either. If Kafka
-                // refuses access to a topic, it returns an error.
-                None if is_many => break,
-                None => {}
-            }
+            asked.retain(|topic| without_leaders.contains(*topic));
         }
-        Ok(counts)
+        Ok(described)
     }
 
     /// Returns the ids of those topics that exist. There are none if Kafka is too old for topic
@@ -250,6 +258,18 @@ impl KafkaCluster {
         topic: Option<&str>,
         deadline: Deadline,
     ) -> Result<Metadata, Error> {
+        let request = |wait| self.client.fetch_metadata(topic, wait);
+        let metadata = self.ask_any_broker(deadline, request)?;
+        self.note_brokers(addresses_in(&metadata));
+        Ok(metadata)
+    }
+
+    /// Repeats a request until a broker responds. `request` gets the time for one attempt.
+    fn ask_any_broker<T>(
+        &self,
+        deadline: Deadline,
+        request: impl Fn(Duration) -> Result<T, KafkaError>,
+    ) -> Result<T, Error> {
         loop {
             self.run_callbacks();
             let asked_at = Instant::now();
@@ -257,11 +277,10 @@ impl KafkaCluster {
                 self.check_login()?;
                 return Err(no_response_error());
             }
-            match self.client.fetch_metadata(topic, try_timeout(deadline)) {
-                Ok(metadata) => {
+            match request(try_timeout(deadline)) {
+                Ok(response) => {
                     self.note_response(asked_at);
-                    self.note_brokers(&metadata);
-                    return Ok(metadata);
+                    return Ok(response);
                 }
                 Err(error) => {
                     self.check_login()?;
@@ -271,25 +290,6 @@ impl KafkaCluster {
                     }
                 }
             }
-        }
-    }
-
-    fn partition_count(&self, topic: &TopicName, deadline: Deadline) -> Result<Option<i32>, Error> {
-        loop {
-            let metadata = self.fetch_metadata(Some(topic.as_str()), deadline)?;
-            let Some(found) = metadata.topics().first() else {
-                return Ok(None);
-            };
-            let code: Option<Code> = found.error().map(Into::into);
-            return match code {
-                None => Ok(Some(count_as_i32(found.partitions().len()))),
-                Some(Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::InvalidTopic) => {
-                    Ok(None)
-                }
-                // A topic that is being created has no leaders for a short time.
-                Some(Code::LeaderNotAvailable) if Instant::now() < deadline.instant() => continue,
-                Some(code) => Err(code_to_error(code)),
-            };
         }
     }
 
@@ -308,7 +308,7 @@ impl KafkaCluster {
                 let brokers = brokers.map(|it| (it.id(), known_brokers::address(it)));
                 *self.checked_brokers.lock() = brokers.collect();
                 self.note_response(asked_at);
-                self.note_brokers(&metadata);
+                self.note_brokers(addresses_in(&metadata));
                 Ok(())
             }
             Err(error) => {
@@ -338,7 +338,7 @@ impl KafkaCluster {
     /// Returns whether this broker responds within `wait`.
     pub(crate) fn responds(&self, broker: i32, wait: Duration) -> bool {
         let asked_at = Instant::now();
-        let responds = ffi::leaders_known_to(self.native(), broker, CHECKED_TOPIC, wait).is_ok();
+        let responds = ffi::leaders_known_to(self.native(), broker, &[CHECKED_TOPIC], wait).is_ok();
         if responds {
             self.note_response(asked_at);
         }
@@ -351,9 +351,10 @@ impl KafkaCluster {
         OffsetLookup::new(&self.client)
     }
 
-    fn note_brokers(&self, metadata: &Metadata) {
-        let bootstrap_servers = known_brokers::note(self.bootstrap_servers(), metadata);
-        Capacity::of_process().set_brokers(metadata.brokers().len() + bootstrap_servers);
+    fn note_brokers(&self, addresses: Vec<String>) {
+        let brokers = addresses.len();
+        let bootstrap_servers = known_brokers::note(self.bootstrap_servers(), addresses);
+        Capacity::of_process().set_brokers(brokers + bootstrap_servers);
     }
 
     /// Records that a broker has responded. This also means that the credentials are valid.
@@ -389,6 +390,10 @@ impl KafkaCluster {
     pub(super) fn run_callbacks(&self) {
         while self.client.poll(CALLBACK_TIME).is_some() {}
     }
+}
+
+fn addresses_in(metadata: &Metadata) -> Vec<String> {
+    Vec::from_iter(metadata.brokers().iter().map(known_brokers::address))
 }
 
 fn count_as_i32(partitions: usize) -> i32 {

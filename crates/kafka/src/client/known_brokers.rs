@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use rdkafka::metadata::{Metadata, MetadataBroker};
+use rdkafka::metadata::MetadataBroker;
 
 /// While no broker responds, a client has a thread for each bootstrap address.
 const MAX_ADDED: usize = 3;
@@ -28,9 +28,9 @@ pub(super) fn join_address(host: &str, port: i32) -> String {
 
 /// Notes the brokers of the cluster with this `bootstrap.servers`. Returns how many bootstrap
 /// addresses a new client gets.
-pub(super) fn note(configured: &str, metadata: &Metadata) -> usize {
+pub(super) fn note(configured: &str, addresses: Vec<String>) -> usize {
     let listed: BTreeSet<&str> = configured.split(',').map(str::trim).collect();
-    let addresses = metadata.brokers().iter().map(address);
+    let addresses = addresses.into_iter();
     let others = addresses.filter(|address| !listed.contains(address.as_str()));
     let others: Vec<_> = BTreeSet::from_iter(others).into_iter().collect();
     let count = listed.len() + others.len().min(MAX_ADDED);

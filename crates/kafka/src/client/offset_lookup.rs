@@ -8,7 +8,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    Offset, Offsets, Partition, PartitionMap, Partitions, Timestamp, TopicName, TopicPartition,
+    Offset, Offsets, PartitionMap, Partitions, Timestamp, TopicName, TopicPartition,
 };
 
 use super::errors::{code_to_error, is_read_error};
@@ -118,27 +118,29 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         partitions: &Partitions,
         wait: Duration,
     ) -> Result<Partitions, Error> {
+        let client = self.0.client();
+        let topics = BTreeSet::from_iter(partitions.topics().keys());
+        let names = Vec::from_iter(topics.iter().map(|topic| topic.as_str()));
+        let mut leaders_by_broker = BTreeMap::new();
         let mut confirmed = Partitions::new();
-        for topic in partitions.topics().keys() {
-            // The client keeps these leaders, unless it knows some with a higher epoch.
-            let metadata = self.0.fetch_metadata(Some(topic.as_str()), wait)?;
-            let mut leaders_by_broker = BTreeMap::new();
-            for listed in metadata.topics().iter().flat_map(|it| it.partitions()) {
-                let Ok(partition) = Partition::new(listed.id()) else {
+        for topic in ffi::topics_metadata(client, &topics, wait)?.topics {
+            for listed in topic.partitions {
+                let Some(leader) = listed.leader else {
                     continue;
                 };
-                let topic = topic.clone();
-                let leader = listed.leader();
-                let at = TopicPartition { topic, partition };
+                let at = TopicPartition {
+                    topic: topic.name.clone(),
+                    partition: listed.partition,
+                };
                 let agrees = |broker: &i32| {
                     let leaders = leaders_by_broker.entry(*broker).or_insert_with(|| {
-                        ffi::leaders_known_to(self.0.client(), *broker, at.topic.as_str(), wait)
-                            .unwrap_or_default()
+                        ffi::leaders_known_to(client, *broker, &names, wait).unwrap_or_default()
                     });
-                    leaders.get(&listed.id()) == Some(&leader)
+                    leaders.get(&at) == Some(&leader)
                 };
-                let mut followers = listed.isr().iter().filter(|broker| **broker != leader);
-                if partitions.contains(&at) && leader >= 0 && followers.all(agrees) {
+                let in_sync = listed.in_sync_replicas.iter();
+                let mut followers = in_sync.filter(|broker| **broker != leader);
+                if partitions.contains(&at) && followers.all(agrees) {
                     confirmed.insert(at);
                 }
             }
@@ -191,11 +193,9 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         let topics: BTreeSet<&TopicName> = left_out
             .map(|(topic_partition, _)| &topic_partition.topic)
             .collect();
-        for topic in topics {
-            // Otherwise librdkafka would assume for half a minute that they have no leader.
-            if let Err(error) = self.0.fetch_metadata(Some(topic.as_str()), wait) {
-                tracing::debug!(%error, %topic, "cannot fetch the leaders of the partitions");
-            }
+        // Otherwise librdkafka would assume for half a minute that they have no leader.
+        if let Err(error) = ffi::topics_metadata(self.0.client(), &topics, wait) {
+            tracing::debug!(%error, ?topics, "cannot fetch the leaders of the partitions");
         }
         Ok(offsets)
     }

@@ -59,7 +59,8 @@ pub(crate) enum ReadEvent<'a> {
     End(TopicPartition, i64),
     /// A log does not have a position any more. Its partition is not read further.
     OutOfRange,
-    TopicMissing,
+    /// With the name of the topic, if librdkafka tells it.
+    TopicMissing(Option<TopicName>),
     PartitionMissing,
     Denied(Error),
     /// An error from which librdkafka recovers by itself, or an event that needs no action.
@@ -135,7 +136,9 @@ impl PartitionReader {
             (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
                 ReadEvent::OutOfRange
             }
-            (Code::UnknownTopicOrPartition | Code::UnknownTopic, _) => ReadEvent::TopicMissing,
+            (Code::UnknownTopicOrPartition | Code::UnknownTopic, missing) => {
+                ReadEvent::TopicMissing(missing.map(|it| it.at.topic))
+            }
             (Code::UnknownPartition, _) => ReadEvent::PartitionMissing,
             (Code::TopicAuthorizationFailed, _) => ReadEvent::Denied(code_to_error(code)),
             (_, Some(failed)) => {
@@ -202,7 +205,7 @@ impl PartitionReader {
                     }
                 }
                 Some(ReadEvent::End(ended, _)) => drop(unread.remove(&ended.partition.get())),
-                Some(ReadEvent::TopicMissing) => {
+                Some(ReadEvent::TopicMissing(_)) => {
                     return Err(Error::TopicNotFound(vec![topic.clone()]));
                 }
                 Some(ReadEvent::Denied(error)) => return Err(error),

@@ -1,6 +1,5 @@
 //! Reads records of any partitions as the node's own user, and copies them.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -12,7 +11,9 @@ use sluice_types::{
     TopicName, TopicPartition,
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
+use super::fetch_progress::{FetchProgress, FetchedPartitions, WantedOffsets};
 use crate::client::{FetchFailures, NativeRecord, PartitionReader, ReadEvent};
 use crate::{Error, Kafka};
 
@@ -20,6 +21,9 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a follower waits for a record. An idle queue wakes up this often, as its fetches do.
 const FOLLOW_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_FOLLOWED_RECORDS: usize = 1_000;
+/// How long a fetch waits for partitions other than its first while none advances. They may have no
+/// leader, and the caller may not need them.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// What a [`RecordReader`] is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +34,14 @@ pub enum ReadPattern {
     Ranges(IsolationLevel),
     /// [`fetch`](RecordReader::fetch) of a few records, which reads little more than their batches.
     FewRecords,
+    /// [`fetch`](RecordReader::fetch) from many partitions, for an operator's request.
+    Search(IsolationLevel),
 }
 
 impl ReadPattern {
     fn properties(self, has_embedded_broker: bool) -> Vec<(&'static str, &'static str)> {
-        const COMMITTED: IsolationLevel = IsolationLevel::ReadCommitted;
         let mut properties = vec![("client.id", "sluice-queue")];
-        if self != Self::Follow(COMMITTED) && self != Self::Ranges(COMMITTED) {
+        if self.isolation_level() == IsolationLevel::ReadUncommitted {
             properties.push(("isolation.level", "read_uncommitted"));
         }
         if let Self::Follow(_) = self {
@@ -55,9 +60,21 @@ impl ReadPattern {
             _ => "262144",
         };
         properties.push(("fetch.message.max.bytes", fetch_bytes));
-        properties.push(("queued.max.messages.kbytes", "256"));
+        // All partitions share this, and it is the most that a round trip can bring.
+        let queued_kbytes = match self {
+            Self::Search(_) => "2048",
+            _ => "256",
+        };
+        properties.push(("queued.max.messages.kbytes", queued_kbytes));
         properties.push(("fetch.queue.backoff.ms", "1"));
         properties
+    }
+
+    fn isolation_level(self) -> IsolationLevel {
+        match self {
+            Self::Follow(level) | Self::Ranges(level) | Self::Search(level) => level,
+            Self::FewRecords => IsolationLevel::ReadUncommitted,
+        }
     }
 
     /// Returns how many offsets a fetch reads past rather than seek.
@@ -142,14 +159,6 @@ pub struct Followed {
     pub error: Option<Error>,
 }
 
-/// The result of [`RecordReader::fetch`].
-#[derive(Debug)]
-pub struct Fetched {
-    pub records: Vec<Record>,
-    /// Wanted offsets before this one that are not in `records` have no record.
-    pub end: i64,
-}
-
 type Job = Box<dyn FnOnce(&mut Reading) + Send>;
 
 /// A Kafka consumer without a group, on a thread of its own. Calls are served one at a time.
@@ -213,31 +222,23 @@ impl RecordReader {
         self.run(move |it| it.follow(positions, max_bytes)).await
     }
 
-    /// Returns the records in these sorted ranges of offsets, until they have `max_bytes` or the
-    /// deadline has passed. It can stop at half of that, if another response of Kafka would not fit. The
-    /// ranges must be below the end of the log.
+    /// Reads these partitions at the same time, until their records have `max_bytes` together or the
+    /// deadline has passed. It can stop at half of that, if another response of Kafka would not fit. Only
+    /// the first partition can keep it waiting until the deadline.
     ///
     /// # Errors
-    /// If it has not advanced: [`Error::TopicNotFound`], [`Error::AccessDenied`],
-    /// [`Error::PartitionUnavailable`], [`Error::KafkaTimeout`].
+    /// [`Error::Internal`]. The errors of partitions are part of the result.
     pub async fn fetch(
         &self,
-        at: TopicPartition,
-        wanted: Vec<Range<i64>>,
+        wanted: Vec<WantedOffsets>,
         max_bytes: u64,
         deadline: Deadline,
-    ) -> Result<Fetched, Error> {
+    ) -> Result<FetchedPartitions, Error> {
         self.run(move |reading| {
-            let start = wanted.first().map_or(0, |range| range.start);
-            let records = Vec::new();
-            let end = start;
-            let mut fetched = Fetched { records, end };
-            let result = reading.fetch(&at, &wanted, max_bytes, deadline, &mut fetched);
+            let mut progress = FetchProgress::new(wanted, reading.max_gap);
+            let result = reading.fetch(&mut progress, max_bytes, deadline);
             reading.assign(Offsets::new())?;
-            match result {
-                Err(error) if fetched.end == start => Err(error),
-                _ => Ok(fetched),
-            }
+            Ok(progress.finish(result.err()))
         })
         .await
     }
@@ -292,7 +293,9 @@ impl Reading {
                     followed.ended.insert(at.clone());
                     (at, Offset::new(offset).ok())
                 }
-                ReadEvent::OutOfRange | ReadEvent::TopicMissing | ReadEvent::PartitionMissing => {
+                ReadEvent::OutOfRange
+                | ReadEvent::TopicMissing(_)
+                | ReadEvent::PartitionMissing => {
                     followed.is_outdated = true;
                     continue;
                 }
@@ -319,31 +322,30 @@ impl Reading {
 
     fn fetch(
         &mut self,
-        at: &TopicPartition,
-        mut wanted: &[Range<i64>],
+        progress: &mut FetchProgress,
         max_bytes: u64,
         deadline: Deadline,
-        fetched: &mut Fetched,
     ) -> Result<(), Error> {
         let mut bytes = 0;
         // The part of `bytes` since the consumer last had no record at hand.
         let mut response_bytes = 0;
-        let mut is_assigned = false;
+        let mut advanced_at = Instant::now();
         self.reader.failures = FetchFailures::default();
         while bytes < max_bytes.max(1) {
-            wanted = &wanted[wanted.partition_point(|range| range.end <= fetched.end)..];
-            let Some(next) = wanted.first() else {
-                break;
-            };
-            if !is_assigned || next.start > fetched.end + self.max_gap {
-                fetched.end = next.start;
-                is_assigned = true;
-                let start = Offset::new(next.start).ok();
-                self.assign(start.map(|it| (at.clone(), it)).into_iter().collect())?;
+            if progress.is_round_over() {
+                let positions = progress.begin_round();
+                if positions.is_empty() {
+                    break;
+                }
+                self.assign(positions)?;
             }
             if deadline.remaining().is_zero() {
                 return Err(Error::KafkaTimeout);
             }
+            if advanced_at.elapsed() >= MAX_SILENCE && !progress.is_reading_first() {
+                break;
+            }
+            self.reader.failures.retain(|at| progress.is_reading(at));
             self.reader.failures.lasting_error().map_or(Ok(()), Err)?;
             let wait = if response_bytes == 0 {
                 POLL_TIMEOUT
@@ -354,22 +356,31 @@ impl Reading {
                 // Kafka sends whole batches. The next call would fetch the one again in which this one ends.
                 None if bytes + response_bytes > max_bytes => break,
                 None => response_bytes = 0,
-                Some(ReadEvent::Record(native)) if native.offset() >= fetched.end => {
-                    let offset = native.offset();
-                    fetched.end = offset + 1;
-                    let range = wanted.get(wanted.partition_point(|range| range.end <= offset));
-                    if range.is_some_and(|range| range.contains(&offset))
-                        && let Some(record) = Record::copy(&native, at.topic.clone())
+                Some(ReadEvent::Record(native)) => {
+                    let Some(index) = progress.index_of(native.topic(), native.partition()) else {
+                        continue;
+                    };
+                    if progress.wants(index, native.offset())
+                        && let Some(record) =
+                            Record::copy(&native, progress.partition(index).topic.clone())
                     {
                         bytes += record.size();
                         response_bytes += record.size();
-                        fetched.records.push(record);
+                        progress.add_record(index, record);
+                    }
+                    progress.advance(index, native.offset() + 1);
+                    advanced_at = Instant::now();
+                }
+                Some(ReadEvent::End(at, offset)) => {
+                    if let Some(index) = progress.index_of(at.topic.as_str(), at.partition.get()) {
+                        progress.advance(index, offset);
+                        advanced_at = Instant::now();
                     }
                 }
-                Some(ReadEvent::End(_, offset)) => fetched.end = fetched.end.max(offset),
                 Some(ReadEvent::Denied(error)) => return Err(error),
-                Some(ReadEvent::TopicMissing) => {
-                    return Err(Error::TopicNotFound(vec![at.topic.clone()]));
+                Some(ReadEvent::TopicMissing(topic)) => {
+                    let topic = topic.unwrap_or_else(|| progress.partition(0).topic.clone());
+                    return Err(Error::TopicNotFound(vec![topic]));
                 }
                 _ => {}
             }

@@ -197,7 +197,7 @@ impl LogReader {
                 Some(LogEvent::End { partition, offset })
             }
             Some(ReadEvent::OutOfRange) => Some(LogEvent::OutOfRange),
-            Some(ReadEvent::TopicMissing | ReadEvent::PartitionMissing) => {
+            Some(ReadEvent::TopicMissing(_) | ReadEvent::PartitionMissing) => {
                 return Err(Error::TopicNotFound(vec![self.topic.clone()]));
             }
             Some(ReadEvent::Denied(error)) => return Err(error),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use sluice_kafka::Record;
 use sluice_types::Timestamp;
 
-use super::records::{Load, LoadedRecord, RecordAddress};
+use super::records::{Load, LoadedRecord, RecordAddress, RecordLocation};
 use super::sources::SourceRange;
 use super::view::QueueView;
 use crate::search::SearchPart;
@@ -291,12 +291,12 @@ impl<'a> Lookup<'a> {
         candidates
     }
 
-    /// Returns the next offsets from `first` on that were not scanned, and may have selected messages.
-    pub(crate) fn next_unread(&self, selector: &Selector, first: Id) -> Option<SourceRange> {
+    /// Returns the offsets from `first` on that were not scanned, and may have selected messages.
+    pub(crate) fn unread_ranges(&self, selector: &Selector, first: Id) -> Vec<SourceRange> {
         let may_have_state = selector.matches_state(MessageState::Waiting)
             || selector.matches_state(MessageState::Delayed);
         if !may_have_state || !selector.matches_reason(None) {
-            return None;
+            return Vec::new();
         }
         let sources = self.queue.sources;
         let mut ranges = sources.searchable_ranges();
@@ -313,7 +313,8 @@ impl<'a> Lookup<'a> {
             range.narrow_to_positions(selector);
         }
         ranges.retain(|range| range.source >= first.source && !range.offsets.is_empty());
-        ranges.into_iter().min_by_key(|range| range.source)
+        ranges.sort_by_key(|range| range.source);
+        ranges
     }
 
     pub(crate) fn pages_of_jobs(&self, jobs: &BTreeSet<Id>) -> Vec<Stored> {
@@ -457,27 +458,35 @@ impl<'a> Lookup<'a> {
         records
     }
 
-    /// Returns the load for those messages whose records are in the same location as that of the first.
+    /// Returns a load for each location with records of these messages, beginning with that of the first
+    /// message. Copies have a reader of their own, so they are never loaded together with others.
     pub(crate) fn plan_inspection(
         &self,
         messages: &BTreeMap<Id, MessageMeta>,
         max_bytes: u64,
-    ) -> Option<Load> {
-        let mut addresses = messages
-            .values()
-            .filter_map(|message| self.readable_address(message))
-            .peekable();
-        let location = addresses.peek()?.location;
-        let offsets = BTreeSet::from_iter(
-            addresses
-                .filter(|address| address.location == location)
-                .map(|address| address.offset),
-        );
-        let wanted = offsets
-            .into_iter()
-            .map(|offset| offset..offset + 1)
-            .collect();
-        Some(self.queue.sources.load_of(location, wanted, max_bytes))
+    ) -> Vec<Load> {
+        let mut locations = Vec::new();
+        let mut offsets = BTreeMap::<RecordLocation, BTreeSet<i64>>::new();
+        for address in messages.values().filter_map(|it| self.readable_address(it)) {
+            if !offsets.contains_key(&address.location) {
+                locations.push(address.location);
+            }
+            offsets
+                .entry(address.location)
+                .or_default()
+                .insert(address.offset);
+        }
+        if locations.first() == Some(&RecordLocation::Copies) {
+            locations.truncate(1);
+        } else {
+            locations.retain(|location| *location != RecordLocation::Copies);
+        }
+        let load = |location| {
+            let wanted = offsets[&location].iter().map(|offset| *offset..offset + 1);
+            let sources = self.queue.sources;
+            sources.load_of(location, wanted.collect(), max_bytes)
+        };
+        locations.into_iter().map(load).collect()
     }
 
     fn readable_address(&self, message: &MessageMeta) -> Option<RecordAddress> {

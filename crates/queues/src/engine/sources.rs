@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_kafka::Record;
+use sluice_kafka::{Record, WantedOffsets};
 use sluice_types::{QueueSpec, TopicId, TopicName, TopicPartition};
 
 use super::records::{Load, LoadedRecord, Loss, RecordAddress, RecordLocation};
@@ -24,6 +24,10 @@ pub(crate) struct SourceRange {
 }
 
 impl SourceRange {
+    pub(crate) fn wanted(&self) -> WantedOffsets {
+        WantedOffsets::range(self.at.clone(), self.offsets.clone())
+    }
+
     /// Keeps the offsets that are in the position or the range of a selector.
     pub(crate) fn narrow_to_positions(&mut self, selector: &Selector) {
         let selected = selector.offsets_in(&self.at);
@@ -86,6 +90,11 @@ impl<'a> Sources<'a> {
         self.is_active(id.source) && handover.is_none_or(|offset| id.offset < *offset)
     }
 
+    /// Returns whether a handover leaves some messages to consumers.
+    pub(crate) fn is_handing_over(self) -> bool {
+        !self.partitions.handover_offsets().is_empty()
+    }
+
     /// Returns whether a topic was taken out of the queue, so that its sources are not active.
     ///
     /// Rights are checked only for the topics that the queue has now. So until such a topic comes back, no
@@ -120,7 +129,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Counts the records of the dead-letter topic that are not redriven or discarded.
-    pub(super) fn open_dead_letters(self) -> u64 {
+    pub(crate) fn open_dead_letters(self) -> u64 {
         self.of_dead_letters()
             .filter(|known| known.partition.exists)
             .map(|known| known.source.unread_before(known.partition.end))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sluice_kafka::Error as KafkaError;
-use sluice_kafka::admin::{MetadataScope, TopicSettings};
+use sluice_kafka::admin::TopicSettings;
 use sluice_types::{KafkaIdentity, Partitions, QueueGroup, QueueSpec, TopicId, TopicName};
 use tokio::time::sleep;
 
@@ -204,11 +204,7 @@ impl KafkaStorage {
             required.configs.extend(topic.required.iter().map(owned));
             preferred = required.clone();
             preferred.configs.extend(topic.preferred.iter().map(owned));
-            let mut largest = None;
-            for source in &spec.topics {
-                largest = largest.max(self.max_batch_bytes(source).await);
-            }
-            if let Some(bytes) = largest {
+            if let Some(bytes) = self.largest_batch_bytes(spec).await {
                 let limit = (2 * bytes).clamp(2 << 20, i32::MAX as u64);
                 preferred
                     .configs
@@ -227,28 +223,30 @@ impl KafkaStorage {
         }
     }
 
+    /// Returns the highest `max.message.bytes` of the queue's topics, as far as Kafka shows it.
+    async fn largest_batch_bytes(&self, spec: &QueueSpec) -> Option<u64> {
+        let admin = self.admin();
+        let asking = admin.topic_config_values(&spec.topics, MAX_BATCH_BYTES);
+        let limits = asking.await.ok()?;
+        limits.iter().filter_map(|it| it.parse().ok()).max()
+    }
+
     /// Returns the highest replication factor of the queue's topics, or `None` if the brokers' default
     /// is known to be enough.
     async fn replicas_for(&self, spec: &QueueSpec) -> Result<Option<i32>, KafkaError> {
-        let mut most = 1;
-        let mut broker = None;
-        for topic in &spec.topics {
-            let metadata = match self
-                .admin()
-                .metadata(MetadataScope::Topic(topic.clone()))
-                .await
-            {
-                Err(KafkaError::TopicNotFound(_)) => continue,
-                metadata => metadata?,
-            };
-            // A partition that is being reassigned has additional replicas.
-            let partitions = metadata.topics.values().flatten();
-            let replicas = partitions.map(|it| it.replicas.len()).min();
-            most = most.max(replicas.unwrap_or(1));
-            broker = metadata.brokers.first().map(|it| it.id);
-        }
-        let Some(broker) = broker.filter(|_| most > 1) else {
+        let topics = Vec::from_iter(spec.topics.iter().cloned());
+        let topics = self.admin().partitions(topics).await?;
+        // A partition that is being reassigned has additional replicas.
+        let factors = topics
+            .values()
+            .filter_map(|partitions| partitions.iter().map(|it| it.replicas.len()).min());
+        let most = factors.max().unwrap_or(1);
+        if most <= 1 {
             return Ok(None);
+        }
+        let mut partitions = topics.values().flatten();
+        let Some(broker) = partitions.find_map(|it| it.leader) else {
+            return Ok(i32::try_from(most).ok());
         };
         let settings = self
             .admin()

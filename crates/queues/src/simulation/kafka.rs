@@ -1,6 +1,6 @@
 //! Simulates Kafka, and the clocks of nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -9,7 +9,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern, Record};
+use sluice_kafka::{
+    Error, Fetched, FetchedPartitions, Followed, NewRecord, ReadPattern, Record, WantedOffsets,
+};
 use sluice_types::{
     IsolationLevel, Offset, Offsets, Partition, PartitionMap, Partitions, QueueGroup, QueueSpec,
     Timestamp, TopicId, TopicName, TopicPartition,
@@ -47,6 +49,13 @@ pub(super) fn copies() -> TopicPartition {
     partition(LOG, 1)
 }
 
+fn nothing_of(wanted: &WantedOffsets) -> Fetched {
+    Fetched {
+        records: Vec::new(),
+        end: wanted.start(),
+    }
+}
+
 struct StoredRecord {
     record: Record,
     /// The bytes of its log that precede it.
@@ -71,6 +80,31 @@ impl Log {
     fn position(&self, offset: i64) -> u64 {
         let next = self.records.range(offset..).next();
         next.map_or(self.bytes, |(_, it)| it.position)
+    }
+
+    fn next_wanted(&self, wanted: &WantedOffsets, mut from: i64) -> Option<&Record> {
+        loop {
+            let next = wanted.next_from(from)?;
+            let (&offset, stored) = self.records.range(next..).next()?;
+            if offset == next {
+                return Some(&stored.record);
+            }
+            from = offset;
+        }
+    }
+
+    /// Returns the bytes that Kafka sends for these offsets.
+    fn cost_of(&self, pattern: ReadPattern, offsets: Range<i64>) -> u64 {
+        if offsets.is_empty() {
+            return 0;
+        }
+        let response_bytes = match pattern {
+            ReadPattern::FewRecords => BATCH_BYTES,
+            _ => RANGE_RESPONSE_BYTES,
+        };
+        let from = self.position(offsets.start) / BATCH_BYTES * BATCH_BYTES;
+        let cost = (self.position(offsets.end) - from).next_multiple_of(response_bytes);
+        cost.min(self.bytes - from)
     }
 
     fn topic_id(&self) -> Option<TopicId> {
@@ -100,6 +134,8 @@ pub(super) struct Broker {
     metadata: Mutex<Metadata>,
     connections: AtomicUsize,
     bytes_read: AtomicU64,
+    /// The fetches for operators' requests.
+    searches: AtomicU64,
     group: Mutex<PartitionMap<GroupCommit>>,
 }
 
@@ -118,6 +154,7 @@ impl Default for Broker {
             metadata: Metadata::Complete.into(),
             connections: 0.into(),
             bytes_read: 0.into(),
+            searches: 0.into(),
             group: Mutex::default(),
         }
     }
@@ -155,6 +192,61 @@ impl Broker {
     /// Returns how many bytes all fetches have cost.
     pub(super) fn bytes_read(&self) -> u64 {
         self.bytes_read.load(Relaxed)
+    }
+
+    /// Returns how many fetches the requests of operators have taken since the last call.
+    pub(super) fn take_searches(&self) -> u64 {
+        self.searches.swap(0, Relaxed)
+    }
+
+    fn is_readable(&self, wanted: &WantedOffsets) -> bool {
+        !self.is_offline(&wanted.at) && wanted.start() < self.end_of(&wanted.at)
+    }
+
+    /// The partitions that can be read take turns, until their records have `max_bytes`.
+    fn fetch(
+        &self,
+        pattern: ReadPattern,
+        wanted: &[WantedOffsets],
+        max_bytes: u64,
+    ) -> Vec<Fetched> {
+        if let ReadPattern::Search(_) = pattern {
+            self.searches.fetch_add(1, Relaxed);
+        }
+        let mut fetched = Vec::from_iter(wanted.iter().map(nothing_of));
+        let mut turns = VecDeque::from_iter(0..wanted.len());
+        turns.retain(|index| self.is_readable(&wanted[*index]));
+        // Any partition can be the first to respond.
+        if turns.len() > 1 {
+            fastrand::shuffle(turns.make_contiguous());
+        }
+        let logs = self.logs.lock();
+        let mut bytes = 0;
+        while bytes < max_bytes.max(1)
+            && let Some(index) = turns.pop_front()
+        {
+            let wanted = &wanted[index];
+            let fetched = &mut fetched[index];
+            let log = &logs[&wanted.at];
+            if let Some(record) = log.next_wanted(wanted, fetched.end) {
+                bytes += record.size();
+                fetched.records.push(record.clone());
+                fetched.end = record.offset.get() + 1;
+            }
+            match log.next_wanted(wanted, fetched.end) {
+                Some(_) => turns.push_back(index),
+                None => {
+                    fetched.end = wanted.ranges[wanted.ranges.len() - 1]
+                        .end
+                        .min(log.offsets.end)
+                }
+            }
+        }
+        for (wanted, fetched) in wanted.iter().zip(&fetched) {
+            let cost = logs[&wanted.at].cost_of(pattern, wanted.start()..fetched.end);
+            self.bytes_read.fetch_add(cost, Relaxed);
+        }
+        fetched
     }
 
     pub(super) fn take_published(&self) -> PartitionMap<GroupCommit> {
@@ -483,44 +575,25 @@ impl Storage for Connection {
             .collect()
     }
 
-    async fn fetch(
+    async fn fetch_partitions(
         &self,
         pattern: ReadPattern,
-        at: TopicPartition,
-        wanted: Vec<Range<i64>>,
+        wanted: Vec<WantedOffsets>,
         max_bytes: u64,
-    ) -> Result<Fetched, Error> {
-        self.travel().await?;
-        let start = wanted[0].start;
-        let log_end = self.broker.end_of(&at);
-        if self.broker.is_offline(&at) || start >= log_end {
-            return self.time_out().await;
+    ) -> Result<FetchedPartitions, Error> {
+        if let Err(error) = self.travel().await {
+            return Ok(FetchedPartitions {
+                partitions: wanted.iter().map(nothing_of).collect(),
+                error: Some(error),
+            });
         }
-        let logs = self.broker.logs.lock();
-        let log = &logs[&at];
-        let mut fetched = Fetched {
-            records: Vec::new(),
-            end: wanted[wanted.len() - 1].end.min(log_end),
-        };
-        let mut bytes = 0;
-        for record in wanted.into_iter().flat_map(|it| log.read(it)) {
-            if bytes >= max_bytes.max(1) {
-                fetched.end = record.offset.get();
-                break;
-            }
-            bytes += record.size();
-            fetched.records.push(record);
+        let is_first_readable = self.broker.is_readable(&wanted[0]);
+        let partitions = self.broker.fetch(pattern, &wanted, max_bytes);
+        let mut error = None;
+        if !is_first_readable {
+            error = self.time_out::<()>().await.err();
         }
-        let response_bytes = match pattern {
-            ReadPattern::FewRecords => BATCH_BYTES,
-            _ => RANGE_RESPONSE_BYTES,
-        };
-        let from = log.position(start) / BATCH_BYTES * BATCH_BYTES;
-        let cost = (log.position(fetched.end) - from).next_multiple_of(response_bytes);
-        self.broker
-            .bytes_read
-            .fetch_add(cost.min(log.bytes - from), Relaxed);
-        Ok(fetched)
+        Ok(FetchedPartitions { partitions, error })
     }
 
     /// Like a Kafka consumer, it notices an unclean election, but not a topic that was created again.

@@ -17,6 +17,7 @@ mod fairness;
 mod kafka;
 mod limits;
 mod lookups;
+mod many_partitions;
 mod model;
 mod moving;
 mod random;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use sluice_kafka::{Followed, ReadPattern, Record};
+use sluice_kafka::{Fetched, Followed, ReadPattern, Record, WantedOffsets};
 use sluice_types::{IsolationLevel, Offset, Offsets, PartitionMap};
 use tokio::time::sleep;
 
@@ -12,6 +12,7 @@ use crate::Error;
 use crate::dead_letters::from_copy;
 use crate::engine::{Demand, Engine, EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
 use crate::log::key_of;
+use crate::search::Batch;
 use crate::shared::{IDLE_TIME, Inner};
 use crate::state::Id;
 
@@ -178,25 +179,20 @@ impl Inner {
 
     /// Fetches the next records of a partition, and keeps those that are messages of its source.
     async fn refill(&self, partition: &mut MergedPartition, max_bytes: u64) -> Result<(), Error> {
-        let SourceRange {
-            source,
-            at,
-            offsets,
-        } = &mut partition.range;
+        let range = &mut partition.range;
         let pattern = ReadPattern::Ranges(self.isolation_level());
-        let fetching =
-            self.parts
-                .storage
-                .fetch(pattern, at.clone(), vec![offsets.clone()], max_bytes);
-        let fetched = fetching.await?;
-        let covered = offsets.start..fetched.end.min(offsets.end);
-        self.explain_gaps(&covered, &fetched.records).await?;
-        for record in fetched.records {
-            if self.takes(*source, &record).await? {
+        let WantedOffsets { at, ranges } = range.wanted();
+        let fetching = self.parts.storage.fetch(pattern, at, ranges, max_bytes);
+        let batch = Batch::new(range, fetching.await?);
+        if batch.has_gaps() {
+            self.refresh_metadata().await?;
+        }
+        for record in batch.records {
+            if self.takes(batch.source, &record).await? {
                 partition.records.push_back(record);
             }
         }
-        offsets.start = covered.end;
+        range.offsets.start = batch.offsets.end;
         Ok(())
     }
 
@@ -236,23 +232,34 @@ impl Inner {
     }
 
     pub(crate) async fn fetch(&self, load: &Load) -> Result<Loaded, Error> {
-        let Some(wanted_end) = load.wanted.last().map(|it| it.end) else {
+        if load.wanted.is_empty() {
             return Ok(Loaded {
                 records: Vec::new(),
                 end: 0,
             });
-        };
-        let storage = &self.parts.storage;
-        let [_, copies] = storage.own_partitions();
+        }
         let pattern = match load.at {
             Some(_) => ReadPattern::Ranges(IsolationLevel::ReadUncommitted),
             None => ReadPattern::FewRecords,
         };
-        let at = load.at.clone().unwrap_or(copies);
+        let WantedOffsets { at, ranges } = self.wanted_by(load);
         let _memory = self.parts.memory.reserve_in_transit(load.max_bytes);
-        let fetched = storage
-            .fetch(pattern, at, load.wanted.clone(), load.max_bytes)
-            .await?;
+        let storage = &self.parts.storage;
+        let fetched = storage.fetch(pattern, at, ranges, load.max_bytes).await?;
+        Ok(self.restore_records(load, fetched))
+    }
+
+    pub(crate) fn wanted_by(&self, load: &Load) -> WantedOffsets {
+        let [_, copies] = self.parts.storage.own_partitions();
+        WantedOffsets {
+            at: load.at.clone().unwrap_or(copies),
+            ranges: load.wanted.clone(),
+        }
+    }
+
+    /// Takes the records of messages out of the copies and dead letters that were fetched for a load.
+    pub(crate) fn restore_records(&self, load: &Load, fetched: Fetched) -> Loaded {
+        let wanted_end = load.wanted.last().map_or(0, |range| range.end);
         let restore = |stored: Record| {
             let offset = stored.offset.get();
             let copy_key = load.at.is_none().then(|| key_of(&stored)).flatten();
@@ -268,10 +275,10 @@ impl Inner {
                 record: Arc::new(record),
             })
         };
-        Ok(Loaded {
+        Loaded {
             records: fetched.records.into_iter().filter_map(restore).collect(),
             end: fetched.end.min(wanted_end),
-        })
+        }
     }
 
     pub(super) async fn load_records(&self, load: Load) -> TaskResult {

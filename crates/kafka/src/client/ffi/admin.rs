@@ -2,6 +2,7 @@
 //! *block*.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::ptr;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use rdkafka::bindings::rd_kafka_admin_op_t as Op;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{ClientContext, TopicPartitionList, bindings as sys};
+use sluice_types::TopicName;
 
 use super::conversion::{copy_list, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
@@ -189,20 +191,27 @@ pub(crate) fn delete_group<C: ClientContext>(
     }
 }
 
-/// Returns the settings of a topic. Kafka sends no values of sensitive ones.
+/// The settings of a topic by name, or why Kafka does not show them.
+pub(crate) type TopicConfigs = Result<BTreeMap<String, String>, Code>;
+
+/// Returns the settings of different topics, at least one, in their order. Kafka sends no values of
+/// sensitive ones.
 pub(crate) fn topic_configs<C: ClientContext>(
     client: &Client<C>,
-    name: &str,
+    topics: &[TopicName],
     wait: Duration,
-) -> Result<BTreeMap<String, String>, Code> {
-    let name = c_string(name)?;
-    // SAFETY: with a name that is not empty, the resource is not null. It is copied by the call,
-    // and is destroyed once. A successful event has a result.
+) -> Result<Vec<TopicConfigs>, Code> {
+    let names = topics.iter().map(|topic| c_string(topic.as_str()));
+    let names = names.collect::<Result<Vec<_>, _>>()?;
+    // SAFETY: with a name that is not empty, a resource is not null. Each is copied by the call, and
+    // is destroyed once. A successful event has a result.
     unsafe {
         let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
-        let mut topic = sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
+        let resource = |name: &CString| sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
+        let mut asked = Vec::from_iter(names.iter().map(resource));
         let send = |options: *mut _, queue| {
-            sys::rd_kafka_DescribeConfigs(client.native_ptr(), &mut topic, 1, options, queue);
+            let client = client.native_ptr();
+            sys::rd_kafka_DescribeConfigs(client, asked.as_mut_ptr(), names.len(), options, queue);
         };
         let result = admin_request(
             client,
@@ -211,22 +220,31 @@ pub(crate) fn topic_configs<C: ClientContext>(
             send,
             |event| {
                 let result = sys::rd_kafka_event_DescribeConfigs_result(event);
-                let mut configs = BTreeMap::new();
-                for topic in
-                    items(|count| sys::rd_kafka_DescribeConfigs_result_resources(result, count))
-                {
-                    error_code(sys::rd_kafka_ConfigResource_error(*topic)).map_or(Ok(()), Err)?;
-                    for entry in items(|count| sys::rd_kafka_ConfigResource_configs(*topic, count))
-                    {
-                        let name = copy_text(sys::rd_kafka_ConfigEntry_name(*entry));
-                        configs.insert(name, copy_text(sys::rd_kafka_ConfigEntry_value(*entry)));
-                    }
-                }
-                Ok(configs)
+                let topics =
+                    items(|count| sys::rd_kafka_DescribeConfigs_result_resources(result, count));
+                Ok(topics.iter().map(|topic| copy_configs(*topic)).collect())
             },
         );
-        sys::rd_kafka_ConfigResource_destroy(topic);
+        sys::rd_kafka_ConfigResource_destroy_array(asked.as_mut_ptr(), asked.len());
         result
+    }
+}
+
+/// # Safety
+/// `topic` is valid, or null if the response lacks it.
+unsafe fn copy_configs(topic: *const sys::rd_kafka_ConfigResource_t) -> TopicConfigs {
+    if topic.is_null() {
+        return Err(Code::BadMessage);
+    }
+    // SAFETY: a valid resource has as many entries as it says.
+    unsafe {
+        error_code(sys::rd_kafka_ConfigResource_error(topic)).map_or(Ok(()), Err)?;
+        let mut configs = BTreeMap::new();
+        for entry in items(|count| sys::rd_kafka_ConfigResource_configs(topic, count)) {
+            let name = copy_text(sys::rd_kafka_ConfigEntry_name(*entry));
+            configs.insert(name, copy_text(sys::rd_kafka_ConfigEntry_value(*entry)));
+        }
+        Ok(configs)
     }
 }
 

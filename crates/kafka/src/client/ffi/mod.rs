@@ -8,6 +8,7 @@
 //! send_queue.rs    withdraws records that a producer has not sent
 //! client.rs        versions, token, membership, positions, and the write status of a record
 //! responses.rs     which broker has responded to a client, and which responses were lost
+//! metadata.rs      the metadata of several topics, with one request
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
@@ -20,6 +21,7 @@ mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
+mod metadata;
 #[cfg(test)]
 mod patch_tests;
 mod process;
@@ -45,6 +47,7 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
+pub(crate) use metadata::topics_metadata;
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub(crate) use record_queue::{

@@ -91,7 +91,7 @@ fn only_the_brokers_that_a_client_uses_get_a_thread() {
         .set_log_level(RDKafkaLogLevel::Debug)
         .create_with_context(LogLines::containing("Enter main broker thread"))
         .unwrap();
-    leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
+    leaders_known_to(client.client(), BROKERS, &[TOPIC], TIMEOUT).unwrap();
     // A poll passes log lines on only until its time is over.
     let started = Instant::now();
     let mut threads = 0;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rdkafka::bindings as sys;
 use rdkafka::error::RDKafkaErrorCode;
-use sluice_types::TopicId;
+use sluice_types::{Partition, PartitionMap, TopicId, TopicName, TopicPartition};
 
 use super::admin::items;
 use super::conversion::{copy_text, error_code};
@@ -34,28 +34,35 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     })
 }
 
-/// *Blocking.* Asks one broker for the leader of each partition of a topic.
+/// *Blocking.* Asks one broker for the leader of each partition of these different topics.
 ///
 /// # Errors
 /// It did not respond in time.
 pub(crate) fn leaders_known_to<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     broker: i32,
-    topic: &str,
+    topics: &[&str],
     wait: Duration,
-) -> Result<BTreeMap<i32, i32>, RDKafkaErrorCode> {
-    // SAFETY: a description has as many partitions as it says, each with a leader or null.
+) -> Result<PartitionMap<i32>, RDKafkaErrorCode> {
+    // SAFETY: a description has a name, and as many partitions as it says, each with a leader or null.
     let leaders = |topic| unsafe {
+        let name = copy_text(sys::rd_kafka_TopicDescription_name(topic));
+        let name: Option<TopicName> = name.parse().ok();
         let partitions = items(|count| sys::rd_kafka_TopicDescription_partitions(topic, count));
         let leaders = partitions.iter().filter_map(|&partition| {
             let leader = sys::rd_kafka_TopicPartitionInfo_leader(partition);
             let number = sys::rd_kafka_TopicPartitionInfo_partition(partition);
-            (!leader.is_null()).then(|| (number, sys::rd_kafka_Node_id(leader)))
+            let at = TopicPartition {
+                topic: name.clone()?,
+                partition: Partition::new(number).ok()?,
+            };
+            (!leader.is_null()).then(|| (at, sys::rd_kafka_Node_id(leader)))
         });
-        leaders.collect()
+        Vec::from_iter(leaders)
     };
-    let mut topics = describe(client, &[c_string(topic)?], Some(broker), wait, leaders)?;
-    Ok(topics.pop().unwrap_or_default())
+    let names: Result<Vec<_>, _> = topics.iter().map(|topic| c_string(topic)).collect();
+    let by_topic = describe(client, &names?, Some(broker), wait, leaders)?;
+    Ok(by_topic.into_iter().flatten().collect())
 }
 
 /// *Blocking.* Asks one broker for the ids and addresses of all brokers that are alive.
@@ -163,7 +170,7 @@ mod tests {
             .unwrap();
         (client.fetch_metadata(None, Duration::from_secs(30))).unwrap();
         cluster.broker_down(2).unwrap();
-        leaders_known_to(client.client(), 2, "t", Duration::from_secs(2)).unwrap_err();
+        leaders_known_to(client.client(), 2, &["t"], Duration::from_secs(2)).unwrap_err();
         // The lines of the log wait in a queue, and a poll also returns at each error.
         while client.poll(Duration::from_millis(200)).is_some() {}
         let connects = client.context().0.load(Ordering::Relaxed);

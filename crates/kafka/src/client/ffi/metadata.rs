@@ -1,0 +1,121 @@
+//! Fetches the metadata of several topics with one request.
+
+use std::collections::BTreeSet;
+use std::ffi::{c_char, c_int};
+use std::ptr;
+use std::time::Duration;
+
+use rdkafka::client::Client;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::types::RDKafkaRespErr;
+use rdkafka::{ClientContext, bindings as sys};
+use sluice_types::{Partition, TopicName};
+
+use super::conversion::{copy_text, error_code};
+use super::writer_offsets::{c_string, millis};
+use crate::admin::PartitionMetadata;
+use crate::client::known_brokers::join_address;
+
+unsafe extern "C" {
+    /// Defined in `crates/librdkafka/request.c`.
+    fn sluice_metadata(
+        client: *mut sys::rd_kafka_t,
+        names: *const *const c_char,
+        count: usize,
+        timeout_ms: c_int,
+        metadata: *mut *const sys::rd_kafka_metadata,
+    ) -> RDKafkaRespErr;
+}
+
+/// Kafka's response to a `Metadata` request that names its topics.
+#[derive(Default)]
+pub(crate) struct TopicsMetadata {
+    /// The `host:port` of each broker.
+    pub addresses: Vec<String>,
+    pub topics: Vec<TopicMetadata>,
+}
+
+pub(crate) struct TopicMetadata {
+    pub name: TopicName,
+    pub error: Option<Code>,
+    /// In the order of their numbers.
+    pub partitions: Vec<PartitionMetadata>,
+}
+
+/// *Blocking.* Asks any broker about these topics, and creates none. The client keeps their leaders,
+/// unless it knows some with a higher epoch. Without topics, it sends no request.
+///
+/// # Errors
+/// No broker responded in time.
+pub(crate) fn topics_metadata<C: ClientContext>(
+    client: &Client<C>,
+    topics: &BTreeSet<&TopicName>,
+    wait: Duration,
+) -> Result<TopicsMetadata, KafkaError> {
+    if topics.is_empty() {
+        return Ok(TopicsMetadata::default());
+    }
+    let names = topics.iter().map(|topic| c_string(topic.as_str()));
+    let names: Result<Vec<_>, _> = names.collect();
+    let names = names.map_err(KafkaError::MetadataFetch)?;
+    let pointers = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
+    let mut metadata = ptr::null();
+    // SAFETY: the client and the names live through the call. Without an error, the metadata is valid,
+    // belongs to this function, and is destroyed once, after it has been copied.
+    unsafe {
+        let error = sluice_metadata(
+            client.native_ptr(),
+            pointers.as_ptr(),
+            pointers.len(),
+            millis(wait),
+            &mut metadata,
+        );
+        if let Some(code) = error_code(error) {
+            return Err(KafkaError::MetadataFetch(code));
+        }
+        let copied = copy_metadata(&*metadata);
+        sys::rd_kafka_metadata_destroy(metadata);
+        Ok(copied)
+    }
+}
+
+/// # Safety
+/// `metadata` is valid.
+unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
+    // SAFETY: its arrays have as many items as it says. Its texts are null or NUL-terminated.
+    unsafe {
+        let brokers = array(metadata.brokers, metadata.broker_cnt).iter();
+        let addresses = brokers.map(|broker| join_address(&copy_text(broker.host), broker.port));
+        let copy_partition = |partition: &sys::rd_kafka_metadata_partition| {
+            Some(PartitionMetadata {
+                partition: Partition::new(partition.id).ok()?,
+                leader: (partition.leader >= 0).then_some(partition.leader),
+                replicas: array(partition.replicas, partition.replica_cnt).to_vec(),
+                in_sync_replicas: array(partition.isrs, partition.isr_cnt).to_vec(),
+            })
+        };
+        let copy_topic = |topic: &sys::rd_kafka_metadata_topic| {
+            let partitions = array(topic.partitions, topic.partition_cnt).iter();
+            Some(TopicMetadata {
+                name: copy_text(topic.topic).parse().ok()?,
+                error: error_code(topic.err),
+                partitions: partitions.filter_map(copy_partition).collect(),
+            })
+        };
+        let topics = array(metadata.topics, metadata.topic_cnt).iter();
+        TopicsMetadata {
+            addresses: addresses.collect(),
+            topics: topics.filter_map(copy_topic).collect(),
+        }
+    }
+}
+
+/// # Safety
+/// `start` has `count` items, which are valid during `'a`.
+unsafe fn array<'a, T>(start: *const T, count: c_int) -> &'a [T] {
+    match usize::try_from(count) {
+        Ok(0) | Err(_) => &[],
+        // SAFETY: as promised by the caller.
+        Ok(count) => unsafe { std::slice::from_raw_parts(start, count) },
+    }
+}

@@ -77,7 +77,7 @@ async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
 }
 
 /// The route for the files that the page loads. The document does not list it.
-const FILE: &Route = operation!(GET "/docs/{file:.*}", Read View, serve_here(file), Public);
+const FILE: &Route = operation!(GET "/docs/{file:.*}", Read View, serve_here(file), access: Public);
 
 async fn file(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let name = match request.path_param("file") {

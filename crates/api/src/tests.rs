@@ -5,7 +5,7 @@ use sluice_admission::audit::AuditedAction;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::error::Code;
 use sluice_http::openapi::{INLINE, create_document};
-use sluice_http::route::{Effect, PortKind, Route, RouteAccess, Served};
+use sluice_http::route::{Effect, PortKind, Route, RouteAccess, Served, WhenBusy};
 
 use super::{APIS, openapi_document};
 
@@ -174,6 +174,28 @@ fn the_audit_log_names_everything_that_changes_something() {
             route.path
         );
     }
+}
+
+#[test]
+fn only_routes_that_end_work_are_exempt_from_refusals() {
+    let exempt = routes_of_port(PortKind::Client)
+        .filter(|route| !matches!(route.when_busy, WhenBusy::Refuse(_)));
+    let mut exempt: Vec<_> = exempt
+        .map(|route| format!("{} {}", route.method, route.path))
+        .collect();
+    exempt.sort();
+    let expected = [
+        "DELETE /api/consumers/{id}",
+        "DELETE /consumers/{group}/instances/{instance}",
+        "POST /api/consumers/{id}/commit",
+        "POST /api/consumers/{id}/transaction",
+        "POST /api/queues/{queue}/ack",
+        "POST /api/queues/{queue}/extend",
+        "POST /api/queues/{queue}/reject",
+        "POST /api/queues/{queue}/release",
+        "POST /consumers/{group}/instances/{instance}/offsets",
+    ];
+    assert_eq!(exempt, expected);
 }
 
 #[test]

@@ -289,6 +289,7 @@ operation! {
     access: Admin(Write),
     effect: Delete,
     audit: Delete,
+    when_busy: Serve,
     response_type: Other,
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
     openapi: {

@@ -72,7 +72,7 @@ async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
 }
 
 /// The route that leads from the address of the port to the page. The document does not list it.
-const ROOT: &Route = operation!(GET "/", Read View, serve_here(root), Public);
+const ROOT: &Route = operation!(GET "/", Read View, serve_here(root), access: Public);
 
 async fn root(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     Ok(redirect("console"))
@@ -85,7 +85,8 @@ fn redirect(target: &'static str) -> Reply {
 }
 
 /// The route for the files that the page loads. The document does not list it.
-const FILE: &Route = operation!(GET "/console/{file:.*}", Read View, serve_here(file), Public);
+const FILE: &Route =
+    operation!(GET "/console/{file:.*}", Read View, serve_here(file), access: Public);
 
 async fn file(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let name = request.path_param("file");

@@ -53,6 +53,7 @@ operation! {
     access: PrincipalsOrSignature,
     effect: WriteOnce,
     audit: Produce,
+    when_busy: Refuse(Write),
     response_type: Other,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
         TopicNotFound, RecordTooLarge, InvalidRecord, KafkaFeatureMissing, PartlyWritten,

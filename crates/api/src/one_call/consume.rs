@@ -37,6 +37,7 @@ operation! {
     served: AtOwner,
     effect: Poll,
     audit: Consume,
+    when_busy: Refuse(Poll),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
         PartitionUnavailable, TooManySessions, SessionFailed, UnsupportedByDevBroker,

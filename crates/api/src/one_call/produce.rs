@@ -26,6 +26,7 @@ operation! {
     PRODUCE: POST "/produce" => serve_here(produce),
     effect: WriteOnce,
     audit: Produce,
+    when_busy: Refuse(Write),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
         SchemaRegistryNotConfigured, SchemaNotFound, SchemaMismatch, TopicNotFound,
         RecordTooLarge, InvalidRecord, KafkaFeatureMissing, InvalidBase64,

@@ -37,6 +37,7 @@ operation! {
     PRODUCE: POST "/api/topics/{topic}/produce" => serve_here(produce),
     effect: WriteOnce,
     audit: Produce,
+    when_busy: Refuse(Write),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
         SchemaRegistryNotConfigured, SchemaNotFound, SchemaRefused, SchemaMismatch, TopicNotFound,
         PartitionNotFound, RecordTooLarge, InvalidRecord, KafkaFeatureMissing, InvalidBase64,

@@ -39,6 +39,7 @@ operation! {
     served: AtOwner,
     effect: Write,
     audit: Transaction,
+    when_busy: Refuse(Write),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[OutOfSequence]],
     query: TransactionQuery,
     body_rules: json!({"anyOf": [
@@ -62,6 +63,7 @@ operation! {
     served: AtOwner,
     effect: Write,
     audit: Transaction,
+    when_busy: Serve,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[
         ConsumerNotFound, SessionFailed, PartitionUnavailable, SessionNotTransactional,
         InconsistentGroupProtocol, GroupJoinRefused, NoCommittedOffset, RebalanceInProgress,

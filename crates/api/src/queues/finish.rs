@@ -34,6 +34,7 @@ operation! {
     ACK: POST "/api/queues/{queue}/ack" => serve_here(finish::<ReceiptsRequest>),
     effect: WriteOnce,
     audit: Ack,
+    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "ackMessages",
@@ -67,6 +68,7 @@ operation! {
     RELEASE: POST "/api/queues/{queue}/release" => serve_here(finish::<ReleaseRequest>),
     effect: WriteOnce,
     audit: Release,
+    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "releaseMessages",
@@ -137,6 +139,7 @@ operation! {
     REJECT: POST "/api/queues/{queue}/reject" => serve_here(finish::<RejectRequest>),
     effect: WriteOnce,
     audit: Reject,
+    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "rejectMessages",
@@ -181,6 +184,7 @@ operation! {
     EXTEND: POST "/api/queues/{queue}/extend" => serve_here(finish::<ExtendRequest>),
     effect: WriteOnce,
     audit: Extend,
+    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "extendMessages",
@@ -378,7 +382,6 @@ struct Finish<Body> {
 
 impl<Body: RequestType + Into<Actions>> Input for Finish<Body> {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.set_acknowledgement();
         let queue = RequestedQueue::of(request)?;
         let body = request.read_required_json().await?;
         let (receipts, actions) = parse::<Body>(body, &queue.name, request.query_errors())?;

@@ -41,6 +41,7 @@ operation! {
     served: AtOwner,
     effect: Poll,
     audit: Receive,
+    when_busy: Refuse(Receive),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[
         QueueNotFound, QueueExists, PartitionUnavailable, SchemaRegistryNotConfigured,
         SchemaRegistryUnavailable, TooManyUnacknowledged,

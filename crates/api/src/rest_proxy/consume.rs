@@ -201,7 +201,6 @@ pub(super) struct CommitInput(SentOffsets);
 
 impl Input for CommitInput {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.set_acknowledgement();
         read(request).await.map(Self)
     }
 

@@ -21,6 +21,7 @@ operation! {
     served: AtOwner,
     effect: Write,
     audit: Commit,
+    when_busy: Acknowledge,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         PartitionNotAssigned, PartitionNotFound, GroupHasMembers, InconsistentGroupProtocol,
         GroupJoinRefused, RebalanceInProgress, OutcomeUnknown,
@@ -104,7 +105,6 @@ struct CommitInput(Commit);
 
 impl Input for CommitInput {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.set_acknowledgement();
         let body = request.read_json().await?;
         parse(body, request.query_errors()).map(Self)
     }

@@ -29,6 +29,7 @@ operation! {
     CONSUME: POST "/api/consumers/{id}/consume" => serve_here(consume),
     effect: Poll,
     audit: Consume,
+    when_busy: Refuse(Poll),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, InconsistentGroupProtocol, GroupJoinRefused, Superseded, OffsetOutOfRange,
         SchemaRegistryUnavailable, PartitionNotFound, GroupHasMembers, RebalanceInProgress,

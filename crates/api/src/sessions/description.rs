@@ -119,6 +119,7 @@ operation! {
     served: AtOwner,
     effect: Delete,
     audit: Delete,
+    when_busy: Serve,
     response_type: Other,
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
     query: DeleteQuery,

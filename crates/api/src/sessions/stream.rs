@@ -40,6 +40,7 @@ operation! {
     access: PrincipalsOrTicket,
     effect: Read,
     audit: Stream,
+    when_busy: Refuse(Stream),
     response_type: Stream,
     errors: &[STREAM_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, InconsistentGroupProtocol, GroupJoinRefused, OffsetOutOfRange,

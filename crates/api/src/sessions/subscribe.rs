@@ -24,6 +24,7 @@ operation! {
     served: AtOwner,
     effect: Read,
     audit: Subscribe,
+    when_busy: Refuse(Subscribe),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
         NoCommittedOffset, SchemaRegistryNotConfigured, TooManySessions, UnsupportedByDevBroker,

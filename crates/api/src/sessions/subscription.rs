@@ -18,6 +18,7 @@ operation! {
     served: AtOwner,
     effect: Write,
     audit: Subscribe,
+    when_busy: Refuse(Subscribe),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, RebalanceInProgress, OutcomeUnknown, UpgradeInProgress,
     ]],

@@ -24,6 +24,7 @@ operation! {
     access: PrincipalsOrTicket,
     effect: Read,
     audit: Stream,
+    when_busy: Refuse(Stream),
     response_type: Stream,
     errors: &[STREAM_ERRORS, KAFKA_ERRORS, &[
         TopicNotFound, PartitionNotFound, OffsetOutOfRange, PartitionUnavailable,

@@ -6,11 +6,13 @@
 //!
 //! ```text
 //!   acknowledgements, commits, probes ──────────────────────────────────────▶ handler
-//!   all others ──▶ windows.rs ──▶ backlog.rs ──┬── a turn (turns.rs) ───────▶ handler
+//!   all others ──▶ windows/ ────▶ backlog.rs ──┬── a turn (turns.rs) ───────▶ handler
 //!                      │                       ├── its client has left ─────▶ nothing
 //!                      │                       └── it has waited too long ──▶ 429 `node_busy`
 //!                      └── the window of its flow is full ──────────────────▶ 429 `node_busy`
 //! ```
+//! Each route declares its way ([`WhenBusy`]).
+//!
 //! There is one bound, `MAX_DELAY`. The backlog keeps it for the wait for a thread, and the windows
 //! for the sum of all waits behind other requests. A forwarded request passes both on both nodes.
 
@@ -24,7 +26,6 @@ use std::time::Duration;
 use actix_web::http::StatusCode;
 use actix_web::http::header::EXPECT;
 use sluice_access_rules::RequiredRights;
-use sluice_admission::audit::AuditedAction;
 use sluice_cluster::operations::CallError;
 use sluice_monitor::{Activity, Flow};
 use sluice_types::{Limit, TopicName};
@@ -38,7 +39,7 @@ use crate::error::{Code, Problem};
 use crate::input::body::discard_rest;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
-use crate::route::{PortKind, RouteAccess};
+use crate::route::{PortKind, RouteAccess, WhenBusy};
 
 /// The most requests in a short queue. A few clients cannot overload a node, however slow it is.
 const SHORT_LENGTH: usize = 64;
@@ -90,7 +91,7 @@ impl RequestContext {
         required: &RequiredRights<'_>,
     ) -> Result<(), Problem> {
         if let Err(limit) = self.permit
-            && !self.is_acknowledgement
+            && !self.route.is_acknowledgement()
         {
             return self.refuse(work, limit);
         }
@@ -203,28 +204,16 @@ impl RequestContext {
         }
     }
 
-    /// Probes and operators are always served, and so are requests that only end work.
     fn is_refusable(&self) -> bool {
-        let ends_work = match self.route.audit {
-            AuditedAction::Delete | AuditedAction::EndSession => true,
-            // That of a session is its commit.
-            AuditedAction::Transaction => self.consumer_id().is_some(),
-            _ => false,
-        };
-        self.port == PortKind::Client
+        matches!(self.route.when_busy, WhenBusy::Refuse(_))
+            && self.port == PortKind::Client
             && self.route.access != RouteAccess::Public
-            && !self.is_acknowledgement
-            && !ends_work
     }
 
     fn activity(&self) -> Activity {
-        match self.route.audit {
-            AuditedAction::Produce | AuditedAction::Transaction => Activity::Write,
-            AuditedAction::Consume => Activity::Poll,
-            AuditedAction::Receive => Activity::Receive,
-            AuditedAction::Subscribe => Activity::Subscribe,
-            AuditedAction::Stream => Activity::Stream,
-            _ => Activity::Other,
+        match self.route.when_busy {
+            WhenBusy::Refuse(activity) => activity,
+            WhenBusy::Serve | WhenBusy::Acknowledge => Activity::Other,
         }
     }
 

@@ -54,7 +54,6 @@ pub(crate) struct CallHead {
 pub(crate) struct InputHead {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumer_id: Option<ConsumerId>,
-    pub is_acknowledgement: bool,
     /// The length of the records that follow the arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record_bytes: Option<usize>,

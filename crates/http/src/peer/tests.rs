@@ -21,16 +21,25 @@ use crate::error::Code;
 use crate::reply::Reply;
 use crate::reply::content_negotiation::ContentEncoding;
 use crate::request::context::RequestContext;
-use crate::route::Route;
+use crate::route::{Route, WhenBusy};
 use crate::state::AppState;
 use crate::tls::PeerConnector;
 
 static ROUTE: Route = Route::for_tests(Method::POST, "/", |_| Box::pin(pending()));
+static ACKNOWLEDGEMENT: Route = {
+    let mut route = Route::for_tests(Method::POST, "/ack", |_| Box::pin(pending()));
+    route.when_busy = WhenBusy::Acknowledge;
+    route
+};
 
 const PADDING_BYTES: usize = 1 << 20;
 
 /// Has the owner read a call of 1 MiB. Returns the request, which keeps its memory.
-async fn read_large_call(owner: &Arc<AppState>, input: InputHead) -> Result<RequestContext, Code> {
+async fn read_large_call(
+    owner: &Arc<AppState>,
+    route: &'static Route,
+    input: InputHead,
+) -> Result<RequestContext, Code> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let cluster = &owner.config.cluster;
@@ -53,10 +62,10 @@ async fn read_large_call(owner: &Arc<AppState>, input: InputHead) -> Result<Requ
     let (call, _responder) = calls.recv().await.unwrap();
 
     let deadline = Instant::now() + Duration::from_secs(60);
-    let mut head = CallHead::of_node(ROUTE.path, owner.identity.node().incarnation, deadline);
+    let mut head = CallHead::of_node(route.path, owner.identity.node().incarnation, deadline);
     head.input = Some(input);
     let mut request =
-        RequestContext::of_call(Arc::clone(owner), &ROUTE, head, call, Caller::UNRESTRICTED);
+        RequestContext::of_call(Arc::clone(owner), route, head, call, Caller::UNRESTRICTED);
     let number: u8 = request
         .read_arguments()
         .await
@@ -69,9 +78,10 @@ async fn read_large_call(owner: &Arc<AppState>, input: InputHead) -> Result<Requ
 async fn the_arguments_of_open_calls_cannot_exceed_the_memory_of_their_owner() {
     let owner = AppState::for_tests();
     let limit = owner.config.limits.other_body_bytes() as usize;
+    let read = |route| read_large_call(&owner, route, InputHead::default());
     let mut open = Vec::new();
     let refusal = loop {
-        match read_large_call(&owner, InputHead::default()).await {
+        match read(&ROUTE).await {
             Ok(request) => open.push(request),
             Err(code) => break code,
         }
@@ -79,13 +89,9 @@ async fn the_arguments_of_open_calls_cannot_exceed_the_memory_of_their_owner() {
     };
     assert_eq!(refusal, Code::Overloaded);
 
-    let acknowledgement = InputHead {
-        is_acknowledgement: true,
-        ..InputHead::default()
-    };
-    read_large_call(&owner, acknowledgement).await.unwrap();
+    read(&ACKNOWLEDGEMENT).await.unwrap();
     open.clear();
-    read_large_call(&owner, InputHead::default()).await.unwrap();
+    read(&ROUTE).await.unwrap();
 }
 
 #[actix_web::test]
@@ -96,7 +102,7 @@ async fn attached_records_count_in_the_produce_budget_of_their_owner() {
         ..InputHead::default()
     };
 
-    let request = read_large_call(&owner, input).await.unwrap();
+    let request = read_large_call(&owner, &ROUTE, input).await.unwrap();
 
     assert_eq!(
         request.attached_records().unwrap().json.len(),

@@ -87,7 +87,6 @@ pub struct RequestContext {
     consumer_id: Option<ConsumerId>,
     /// Whether the request has a permit on its port, or the limit that leaves none.
     pub(crate) permit: Result<(), Limit>,
-    pub(crate) is_acknowledgement: bool,
     pub(crate) has_had_turn: bool,
     /// Set while it counts in the window of its flow.
     pub(crate) open: Option<OpenRequest>,
@@ -154,17 +153,10 @@ impl RequestContext {
             attached_records: None,
             consumer_id: None,
             permit: Ok(()),
-            is_acknowledgement: false,
             has_had_turn: false,
             open: None,
             connection: None,
         }
-    }
-
-    /// Marks a request that only finishes or commits what its client has received. Other requests
-    /// cannot use up what it needs. Call this before the body is read, if that can be large.
-    pub fn set_acknowledgement(&mut self) {
-        self.is_acknowledgement = true;
     }
 
     /// Returns the caller and the time limits of the request, for a typed call.
@@ -384,9 +376,10 @@ impl RequestContext {
         let mut reservation = BodyReservation::default();
         let memory = &self.state.request_memory;
         let principal = self.caller().sharing_principal();
-        let reserve = |bytes| reservation.grow(memory, principal, self.is_acknowledgement, bytes);
+        let is_acknowledgement = self.route.is_acknowledgement();
+        let reserve = |bytes| reservation.grow(memory, principal, is_acknowledgement, bytes);
         let body = self.receive_body(payload, limit, reserve).await?;
-        reservation.grow_for_tree(memory, principal, self.is_acknowledgement, &body)?;
+        reservation.grow_for_tree(memory, principal, is_acknowledgement, &body)?;
         let parsed = parse_json_body(&body, self.source.headers(), self.dialect);
         self.body_memory = reservation;
         parsed
@@ -416,9 +409,6 @@ impl RequestContext {
         if let Some(id) = input.consumer_id {
             self.set_consumer_id(id);
         }
-        if input.is_acknowledgement {
-            self.set_acknowledgement();
-        }
         let argument_bytes = body
             .length()
             .saturating_sub(input.record_bytes.unwrap_or(0));
@@ -443,7 +433,7 @@ impl RequestContext {
         let memory = &self.state.request_memory;
         let principal = self.routed.caller().sharing_principal();
         self.body_memory
-            .grow(memory, principal, self.is_acknowledgement, bytes)
+            .grow(memory, principal, self.route.is_acknowledgement(), bytes)
     }
 
     fn reserve_for_attached_records(&self, bytes: usize) -> Result<Reservation, Problem> {
@@ -596,7 +586,6 @@ impl RequestContext {
     pub(crate) fn input_head(&self) -> InputHead {
         InputHead {
             consumer_id: self.consumer_id(),
-            is_acknowledgement: self.is_acknowledgement,
             record_bytes: self.attachment().map(Bytes::len),
         }
     }

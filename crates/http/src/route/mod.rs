@@ -8,6 +8,7 @@ use futures::future::LocalBoxFuture;
 use sluice_access_rules::{Caller, RequiredRights};
 use sluice_admission::audit::AuditedAction;
 pub use sluice_cluster::operations::Effect;
+pub use sluice_monitor::Activity;
 use sluice_types::AdminRight;
 use utoipa::openapi::path::Operation;
 
@@ -90,6 +91,19 @@ pub enum Served {
     AtOwner,
 }
 
+/// The treatment of a route's requests by a [busy node](crate::overload). Public routes and those of
+/// the admin port are always served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenBusy {
+    /// They wait for their turn in a flow of this activity, and can be refused.
+    Refuse(Activity),
+    /// They do not wait, because they end work.
+    Serve,
+    /// Like `Serve`, for requests that only finish or commit what their client has received. They
+    /// need no permit on their port, and other requests cannot use up the memory for their bodies.
+    Acknowledge,
+}
+
 /// A function that serves a request from its parsing to its response.
 pub type Handler = fn(RequestContext) -> LocalBoxFuture<'static, Result<Reply, Problem>>;
 
@@ -100,6 +114,7 @@ pub struct Route {
     pub access: RouteAccess,
     pub effect: Effect,
     pub audit: AuditedAction,
+    pub when_busy: WhenBusy,
     pub response_type: ResponseType,
     /// The errors that this route can return, besides those of every route, in groups.
     pub errors: &'static [&'static [Code]],
@@ -111,6 +126,10 @@ pub struct Route {
 }
 
 impl Route {
+    pub(crate) fn is_acknowledgement(&self) -> bool {
+        self.when_busy == WhenBusy::Acknowledge
+    }
+
     /// Checks that the caller may use this route on this port.
     pub(crate) fn check_caller(&self, caller: &Caller, entrance: Entrance) -> Result<(), Problem> {
         let (admin, is_for_console) = match (self.access, entrance, self.effect) {
@@ -143,6 +162,7 @@ impl Route {
             access: RouteAccess::Public,
             effect: Effect::Read,
             audit: AuditedAction::View,
+            when_busy: WhenBusy::Serve,
             response_type: ResponseType::Json,
             errors: &[],
             handler,
@@ -159,6 +179,7 @@ impl Route {
 ///   one node can, and `serve_stream` for those whose response is a stream of events.
 /// - `served` is `Here`, `access` is `Principals`, and `response_type` is `Json`, unless they are given.
 /// - A `GET` can leave out `effect` and `audit`, if they are `Read` and `View`.
+/// - `when_busy` is `Refuse(Other)`, unless it is given.
 /// - `query` is the struct that declares the query parameters.
 /// - `body_rules` is a JSON Schema for the whole body, with rules that single fields cannot express.
 /// - `openapi` has arguments of `utoipa::path`.
@@ -169,7 +190,9 @@ impl Route {
 macro_rules! operation {
     (
         $method:ident $path:expr, $effect:ident $audit:ident $($served:ident)?,
-        $serve:ident($($handler:expr)?) $(, $access:ident)?
+        $serve:ident($($handler:expr)?)
+        $(, access: $access:ident)?
+        $(, when_busy: $when_busy:ident $(($activity:ident))?)?
     ) => {
         &$crate::route::Route {
             method: actix_web::http::Method::$method,
@@ -180,6 +203,10 @@ macro_rules! operation {
             ][0],
             effect: $crate::route::Effect::$effect,
             audit: sluice_admission::audit::AuditedAction::$audit,
+            when_busy: [
+                $($crate::route::WhenBusy::$when_busy $(($crate::route::Activity::$activity))?,)?
+                $crate::route::WhenBusy::Refuse($crate::route::Activity::Other),
+            ][0],
             response_type: $crate::route::ResponseType::Other,
             errors: &[],
             handler: |request| Box::pin($serve(request $(, $handler)?)),
@@ -193,6 +220,7 @@ macro_rules! operation {
         $(served: $served:ident,)?
         $(access: $access:ident $(($right:ident))?,)?
         $(effect: $effect:ident, audit: $audit:ident,)?
+        $(when_busy: $when_busy:ident $(($activity:ident))?,)?
         $(response_type: $response_type:ident,)?
         errors: $errors:expr,
         $(query: $query:ty,)?
@@ -210,6 +238,10 @@ macro_rules! operation {
             audit: [
                 $(sluice_admission::audit::AuditedAction::$audit,)?
                 sluice_admission::audit::AuditedAction::View,
+            ][0],
+            when_busy: [
+                $($crate::route::WhenBusy::$when_busy $(($crate::route::Activity::$activity))?,)?
+                $crate::route::WhenBusy::Refuse($crate::route::Activity::Other),
             ][0],
             response_type: [
                 $($crate::route::ResponseType::$response_type,)?

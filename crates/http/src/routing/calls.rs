@@ -22,7 +22,7 @@ use crate::overload::Work;
 use crate::peer::PeerClient;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
-use crate::route::{Handler, ResponseType, Route, RouteAccess, Served};
+use crate::route::{Activity, Handler, ResponseType, Route, RouteAccess, Served, WhenBusy};
 use crate::state::AppState;
 
 impl AppState {
@@ -102,6 +102,7 @@ pub const fn peer_route(path: &'static str, access: RouteAccess, handler: Handle
         // Only the entry node retries and audits a request.
         effect: Effect::Read,
         audit: AuditedAction::View,
+        when_busy: WhenBusy::Serve,
         response_type: ResponseType::Other,
         errors: &[],
         handler,
@@ -135,15 +136,16 @@ pub async fn serve_query<Q: PeerCall>(
 /// Returns the route that serves a command for the owner of a queue. Like all acknowledgements, it
 /// needs no permit.
 pub const fn queue_route<C: QueueCommand>() -> Route {
-    peer_route(C::PATH, RouteAccess::Public, |request| {
+    let mut route = peer_route(C::PATH, RouteAccess::Public, |request| {
         Box::pin(serve_queue_command::<C>(request))
-    })
+    });
+    route.when_busy = WhenBusy::Acknowledge;
+    route
 }
 
 async fn serve_queue_command<C: QueueCommand>(
     mut request: RequestContext,
 ) -> Result<Reply, Problem> {
-    request.set_acknowledgement();
     let command: AtOwner<C> = request.read_arguments().await?;
     match request
         .state()
@@ -180,7 +182,7 @@ pub const fn poll_route<O: PollOptions + 'static>() -> Route {
     let mut route = peer_route(O::PATH, RouteAccess::Principals, |request| {
         Box::pin(serve_poll::<O>(request))
     });
-    route.audit = AuditedAction::Consume;
+    route.when_busy = WhenBusy::Refuse(Activity::Poll);
     route
 }
 

@@ -37,7 +37,8 @@ fn every_file_in_this_folder_is_a_module() {
         for entry in list.parent().unwrap().read_dir().unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
-            let is_listed = text.contains(&format!("\nmod {name};\n"));
+            let mut items = text.lines().map(|it| it.trim_start_matches("pub(crate) "));
+            let is_listed = items.any(|item| item == format!("mod {name};"));
             assert!(path == list || is_listed, "add `mod {name};` to {list:?}");
             lists.extend(Some(path.join("mod.rs")).filter(|list| list.exists()));
         }

@@ -79,8 +79,9 @@ impl HeldRequest {
         self.0.reset.notify_one();
     }
 
-    /// Waits for the request, which must be a Produce, and responds with `NOT_LEADER_OR_FOLLOWER`,
-    /// like a new leader that is not ready. The later requests are delivered.
+    /// Waits for the request, which must be a Produce. Its topics whose names contain the awaited
+    /// text get `NOT_LEADER_OR_FOLLOWER`, as from a new leader that is not ready. The other topics
+    /// and the later requests are delivered.
     ///
     /// # Panics
     /// As [`wait_until_held`](Self::wait_until_held) and [`deliver`](Self::deliver).
@@ -134,8 +135,10 @@ impl Trigger {
 pub(super) struct Hold(Arc<Shared>);
 
 impl Hold {
-    pub(super) fn is_refused(&self) -> bool {
-        self.0.is_refused.load(Ordering::Acquire)
+    /// Returns the text in the names of the topics to refuse, if the test refuses the request.
+    pub(super) fn refused_topics(&self) -> Option<&str> {
+        let is_refused = self.0.is_refused.load(Ordering::Acquire);
+        is_refused.then_some(&self.0.text)
     }
 
     /// Waits until the test releases the request. Notifies `reset_client` if the test asks for it.

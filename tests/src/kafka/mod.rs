@@ -23,6 +23,7 @@
 //! node_without_kafka.rs  cuts one node off from all brokers
 //! request_log.rs    finds out under which names clients have sent requests
 //! rewriting_proxy.rs  changes the responses of a broker
+//! produce_frame.rs  reads and changes the Produce requests that pass the proxy
 //! held_request.rs   holds the requests of one connection back, and delivers them later
 //! network_fault.rs  held requests and cut off brokers, for tests with random faults
 //! ```
@@ -44,6 +45,7 @@ mod leaders;
 mod network_fault;
 mod node_without_kafka;
 mod pool;
+mod produce_frame;
 mod quotas;
 mod raw_produce;
 mod raw_request;
@@ -67,5 +69,6 @@ pub use kafka::TestKafka;
 pub use leaders::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 pub use network_fault::NetworkFault;
 pub use node_without_kafka::KafkaLoss;
+pub use produce_frame::{RecordedBatch, RecordedProduce};
 pub use records::{OpenTransaction, StoredRecord, TestRecord};
 pub use rewriting_proxy::{KafkaResponse, RewritingProxy};

@@ -1,19 +1,13 @@
-//! Writes records that librdkafka cannot write, and refuses records in the name of a broker.
+//! Writes records that librdkafka cannot write.
 
-use bytes::{Buf, Bytes, BytesMut};
-use kacrab_protocol::ProtocolError;
+use bytes::{Bytes, BytesMut};
 use kacrab_protocol::generated::describe_producers_request::{
     DescribeProducersRequestData, TopicRequest,
 };
 use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
-use kacrab_protocol::generated::produce_response::{
-    PartitionProduceResponse, ProduceResponseData, TopicProduceResponse,
-};
-use kacrab_protocol::generated::{ErrorCode, RequestHeaderData, ResponseHeaderData};
 use kacrab_protocol::record::{Record, RecordBatch, RecordHeader};
-use kacrab_protocol::version::{request_header_version, response_header_version};
 
 use super::kafka::TestKafka;
 use super::raw_request::{send_raw, text};
@@ -65,36 +59,6 @@ impl TestKafka {
         send_raw(self.first_address(), &what, &request).await?;
         Ok(())
     }
-}
-
-/// Returns the frame with which a broker that leads none of its partitions responds to the frame of
-/// a Produce request.
-pub(super) fn not_leader(mut request: Bytes) -> Result<Bytes, ProtocolError> {
-    let mut start = request.clone();
-    let key = start.get_i16();
-    let version = start.get_i16();
-    let header = RequestHeaderData::read(&mut request, request_header_version(key, version))?;
-    let refuse = |topic: TopicProduceData| {
-        let partitions = topic.partition_data.iter().map(|partition| {
-            PartitionProduceResponse::default()
-                .with_index(partition.index)
-                .with_error_code(ErrorCode::NotLeaderOrFollower.code())
-                .with_base_offset(-1)
-        });
-        TopicProduceResponse::default()
-            .with_partition_responses(partitions.collect())
-            .with_name(topic.name)
-            .with_topic_id(topic.topic_id)
-    };
-    let topics = ProduceRequestData::read(&mut request, version)?.topic_data;
-    let mut response = BytesMut::new();
-    ResponseHeaderData::default()
-        .with_correlation_id(header.correlation_id)
-        .write(&mut response, response_header_version(key, version))?;
-    ProduceResponseData::default()
-        .with_responses(topics.into_iter().map(refuse).collect())
-        .write(&mut response, version)?;
-    Ok(response.freeze())
 }
 
 /// Returns a record batch with one record, of a producer without an id.

@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{fmt, io, iter, thread};
+use std::{fmt, io, iter, mem, thread};
 
 use bytes::{Buf, Bytes, BytesMut};
 use kacrab_protocol::ProtocolError;
 use kacrab_protocol::frame::decode_response_envelope;
+use kacrab_protocol::generated::produce_response::TopicProduceResponse;
 use kacrab_protocol::generated::{
     ApiKey, ApiVersionsResponseData, FetchResponseData, FindCoordinatorResponseData,
     ListOffsetsResponseData, MetadataResponseData, ProduceResponseData,
@@ -19,8 +20,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::held_request::{HeldRequest, Hold, Trigger};
-use super::raw_produce::not_leader;
+use super::produce_frame::{ProduceFrame, RecordedProduce};
 use crate::Error;
+
+/// How much of a request [`RewritingProxy::hold_within_request`] reads.
+const REQUEST_START_BYTES: usize = 512;
 
 /// A response of Kafka that a [`RewritingProxy`] can change.
 pub trait KafkaResponse: Sized {
@@ -73,7 +77,11 @@ struct Rewrites {
     /// Replace the broker's port with the proxy's.
     addresses: Vec<Rewrite>,
     faults: Vec<Rewrite>,
-    triggers: Vec<Trigger>,
+    triggers: Triggers,
+    /// These see only the start of a request.
+    start_triggers: Triggers,
+    /// `None` until a test asks for them.
+    produce_requests: Option<Vec<RecordedProduce>>,
     connection_attempts: usize,
     /// The shortest time between two accepted connections.
     connection_interval: Duration,
@@ -91,10 +99,30 @@ impl Rewrites {
         is_admitted
     }
 
-    fn hold(&mut self, request: &[u8]) -> Option<Hold> {
-        self.triggers.retain(Trigger::is_armed);
-        self.triggers.iter().find_map(|one| one.fire(request))
+    fn record(&mut self, request: &Bytes) {
+        if let Some(recorded) = &mut self.produce_requests {
+            let produce = ProduceFrame::decode(request).expect("the request is valid");
+            recorded.extend(produce.as_ref().map(ProduceFrame::record));
+        }
     }
+}
+
+#[derive(Default)]
+struct Triggers(Vec<Trigger>);
+
+impl Triggers {
+    fn fire(&mut self, request: &[u8]) -> Option<Hold> {
+        self.0.retain(Trigger::is_armed);
+        self.0.iter().find_map(|one| one.fire(request))
+    }
+}
+
+/// A request to which the broker has not responded yet.
+struct PendingRequest {
+    key: i16,
+    version: i16,
+    /// The part of the response for the topics that the proxy has taken out of a Produce request.
+    refusals: Vec<TopicProduceResponse>,
 }
 
 /// Stands in front of a Kafka with one broker and without TLS, also the shared one. A client that
@@ -173,7 +201,26 @@ impl RewritingProxy {
     }
 
     pub(super) fn arm(&self, held: &HeldRequest) {
-        lock(&self.rewrites).triggers.push(held.trigger());
+        lock(&self.rewrites).triggers.0.push(held.trigger());
+    }
+
+    /// Holds a request like [`hold_request`](Self::hold_request), but stops reading after its first
+    /// 512 bytes, which must contain the text. The client cannot send the end of a large request.
+    pub fn hold_within_request(&self, key: ApiKey, containing: &str) -> HeldRequest {
+        let held = HeldRequest::new(Some(key), containing);
+        lock(&self.rewrites).start_triggers.0.push(held.trigger());
+        held
+    }
+
+    /// Records the Produce requests from now on, and forgets earlier ones.
+    pub fn record_produce_requests(&self) {
+        lock(&self.rewrites).produce_requests = Some(Vec::new());
+    }
+
+    /// Returns the recorded requests, in the order in which they have reached the proxy.
+    pub fn produce_requests(&self) -> Vec<RecordedProduce> {
+        let recorded = lock(&self.rewrites).produce_requests.clone();
+        recorded.unwrap_or_default()
     }
 
     /// Accepts this many new connections a second from now on, and closes the others at once.
@@ -246,7 +293,7 @@ async fn forward(
     let (response_sender, responses) = mpsc::channel(1);
     let reset_client = Notify::new();
     let (client_end, broker_end) = tokio::join!(
-        serve_client(client, request_sender, responses, &reset_client),
+        serve_client(client, request_sender, responses, &reset_client, &rewrites),
         serve_broker(broker, requests, response_sender, &reset_client, &rewrites),
     );
     client_end.and(broker_end)
@@ -257,12 +304,15 @@ async fn serve_client(
     requests: mpsc::Sender<Bytes>,
     mut responses: mpsc::Receiver<Bytes>,
     reset: &Notify,
+    rewrites: &Mutex<Rewrites>,
 ) -> io::Result<()> {
     let (mut from_client, mut to_client) = client.split();
     let reading = async {
         loop {
+            let request = read_request(&mut from_client, reset, rewrites).await?;
+            lock(rewrites).record(&request);
             // After the broker has closed the connection, its last responses are still written.
-            let _ = requests.send(read_frame(&mut from_client).await?).await;
+            let _ = requests.send(request).await;
         }
     };
     let writing = async {
@@ -289,27 +339,32 @@ async fn serve_broker(
     rewrites: &Mutex<Rewrites>,
 ) -> io::Result<()> {
     let (mut from_broker, mut to_broker) = broker.split();
-    // The API key and version of the unanswered requests, by correlation id.
-    let pending = watch::Sender::new(HashMap::<i32, (i16, i16)>::new());
+    // By correlation id.
+    let pending = watch::Sender::new(HashMap::<i32, PendingRequest>::new());
     let writing = async {
         while let Some(first) = requests.recv().await {
-            let hold = lock(rewrites).hold(&first);
+            let hold = lock(rewrites).triggers.fire(&first);
             let mut frames = vec![first];
+            let mut refusals = Vec::new();
             if let Some(hold) = &hold {
                 hold.wait_for_release(reset_client).await;
                 frames.extend(iter::from_fn(|| requests.try_recv().ok()));
-                if hold.is_refused() {
-                    // Responses have the order of their requests.
-                    let _ = pending.subscribe().wait_for(HashMap::is_empty).await;
-                    let refusal = not_leader(frames.remove(0)).map_err(io::Error::other)?;
-                    let _ = responses.send(refusal).await;
+                if let Some(text) = hold.refused_topics() {
+                    let decoded = ProduceFrame::decode(&frames[0]).map_err(io::Error::other)?;
+                    let mut produce = decoded.expect("only a Produce request is refused");
+                    refusals = produce.refuse_topics(text);
+                    frames[0] = produce.encode().map_err(io::Error::other)?;
                 }
             }
             for frame in frames {
                 let mut header = frame.clone();
-                let api = (header.get_i16(), header.get_i16());
+                let request = PendingRequest {
+                    key: header.get_i16(),
+                    version: header.get_i16(),
+                    refusals: mem::take(&mut refusals),
+                };
                 pending.send_modify(|all| {
-                    all.insert(header.get_i32(), api);
+                    all.insert(header.get_i32(), request);
                 });
                 write_frame(&mut to_broker, &frame).await?;
             }
@@ -322,9 +377,19 @@ async fn serve_broker(
     let reading = async {
         loop {
             let mut frame = read_frame(&mut from_broker).await?;
-            let mut api = None;
-            pending.send_modify(|all| api = all.remove(&frame.clone().get_i32()));
-            let (key, version) = api.expect("the broker answers a request");
+            let mut request = None;
+            pending.send_modify(|all| request = all.remove(&frame.clone().get_i32()));
+            let PendingRequest {
+                key,
+                version,
+                mut refusals,
+            } = request.expect("the broker answers a request");
+            if !refusals.is_empty() {
+                let mut add_refusals = rewrite(move |response: &mut ProduceResponseData| {
+                    response.responses.append(&mut refusals);
+                });
+                frame = add_refusals(key, version, frame).expect("the response is valid");
+            }
             {
                 let Rewrites {
                     addresses, faults, ..
@@ -340,6 +405,24 @@ async fn serve_broker(
         ended = writing => ended,
         ended = reading => ended,
     }
+}
+
+/// Reads a frame, and pauses after its start if a test holds it there.
+async fn read_request(
+    from: &mut (impl AsyncRead + Unpin),
+    reset_client: &Notify,
+    rewrites: &Mutex<Rewrites>,
+) -> io::Result<Bytes> {
+    let length = from.read_u32().await? as usize;
+    let mut frame = vec![0; length];
+    let (start, rest) = frame.split_at_mut(length.min(REQUEST_START_BYTES));
+    from.read_exact(start).await?;
+    let hold = lock(rewrites).start_triggers.fire(start);
+    if let Some(hold) = hold {
+        hold.wait_for_release(reset_client).await;
+    }
+    from.read_exact(rest).await?;
+    Ok(frame.into())
 }
 
 async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {

@@ -11,6 +11,7 @@
 //! and runs the checker. In `push.rs`, the worker is an endpoint.
 
 mod aborted_request;
+mod neighbours;
 mod push;
 mod recorder;
 mod schemas;
@@ -36,6 +37,7 @@ use crate::{
     AccessFile, SeededRng, TestCluster, TestClusterBuilder, TestKafka, TestSchemaRegistry,
     eventually, unique, wait,
 };
+use neighbours::Neighbours;
 pub use push::{EndpointOutage, PushWorkload};
 use recorder::QueueRecorder;
 use schemas::{KeySchemas, decode_keys};
@@ -94,13 +96,14 @@ const RESPONSE_TOLERANCE: Duration = Duration::from_secs(4);
 pub struct QueueWorkload {
     cluster: TestCluster,
     schemas: Arc<KeySchemas>,
-    _access: AccessFile,
+    access: AccessFile,
     queue: TestQueue,
     topic: String,
     workers: Vec<JoinHandle<()>>,
     mode: watch::Sender<WorkerMode>,
     producer: Producer,
     recorder: QueueRecorder,
+    neighbours: Option<Neighbours>,
     outages: Mutex<Vec<(Duration, Duration)>>,
 }
 
@@ -153,16 +156,28 @@ impl QueueWorkload {
             workers: workers.collect(),
             cluster,
             schemas,
-            _access: access,
+            access,
             queue,
             topic,
             mode,
             producer,
             recorder,
+            neighbours: None,
             outages: Mutex::default(),
         };
         workload.wait_for_progress().await;
         workload
+    }
+
+    /// Starts further queues with workers, on a topic with many partitions.
+    /// [`finish`](Self::finish) checks them too.
+    ///
+    /// # Panics
+    /// If they cannot be created.
+    pub async fn add_neighbours(&mut self, kafka: &TestKafka) {
+        let key = self.access.key(PRINCIPALS[0]);
+        let nodes = self.cluster.entry_nodes().with_key(key);
+        self.neighbours = Some(Neighbours::start(kafka, &nodes).await);
     }
 
     /// Lets the workers repeat each acknowledgement until its result is known. From then on no node
@@ -242,9 +257,12 @@ impl QueueWorkload {
     ///
     /// # Panics
     /// If one of these steps fails, or if the checker finds a violation.
-    pub async fn finish(self, kafka: &TestKafka, problems: Vec<(u16, &'static str)>) {
+    pub async fn finish(mut self, kafka: &TestKafka, problems: Vec<(u16, &'static str)>) {
         self.producer.stop().await;
         self.mode.send_replace(WorkerMode::Reliable);
+        if let Some(neighbours) = self.neighbours.take() {
+            neighbours.finish(kafka).await;
+        }
         let written = kafka.read_all(&self.topic).await;
         let mut records = QueueRecords {
             written: decode_keys(written.expect("Kafka returns the records")),

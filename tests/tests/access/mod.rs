@@ -8,6 +8,6 @@
 //! ```
 
 mod credentials;
-mod kafka_acls;
+pub(crate) mod kafka_acls;
 mod rules;
 mod tls;

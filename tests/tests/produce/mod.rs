@@ -8,6 +8,7 @@
 //! refused_records.rs  records that Kafka refuses
 //! requests.rs         invalid requests
 //! retries.rs          batches that librdkafka sends again
+//! many_partitions.rs  batches that share a produce request
 //! unsent_records.rs   records that cannot be sent in time
 //! memory_limits.rs    how much memory a node uses
 //! outages.rs          brokers and nodes that fail while records are written
@@ -17,6 +18,7 @@
 mod codecs;
 mod formats;
 mod ingest;
+mod many_partitions;
 mod memory_limits;
 mod outages;
 mod records;
@@ -31,7 +33,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::Value;
 use sluice_tests::kafka::StoredRecord;
-use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, unique};
+use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, eventually, unique};
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -83,6 +85,17 @@ fn error_codes(response: &ApiResponse) -> Vec<Option<&str>> {
     let all = entries(response).iter();
     all.map(|entry| code(entry).and_then(|()| entry["error"]["code"].as_str()))
         .collect()
+}
+
+/// Waits until the node's producers have this many records that Kafka has not acknowledged.
+async fn wait_until_queued(node: &TestNode, records: usize) {
+    let line = format!("sluice_producer_queued_records {records}\n");
+    let admin = node.admin();
+    eventually(DEADLINE, &line, async || {
+        let metrics = admin.call(Method::GET, "/metrics", ()).await.expect(200);
+        metrics.text.contains(&line)
+    })
+    .await;
 }
 
 /// Returns all records of a topic by partition and offset.

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant};
 
 use crate::failover::fault_duration;
-use crate::produce::{DEADLINE, create_topic, entries, error_codes, read_all};
+use crate::produce::{DEADLINE, create_topic, entries, error_codes, read_all, wait_until_queued};
 
 /// How much later than its deadline a response may arrive on a busy machine.
 const TIME_TOLERANCE: Duration = Duration::from_secs(4);
@@ -304,19 +304,6 @@ async fn without_kafka_records_are_reported_as_not_written_and_stay_so() {
         .map(|record| record.text().to_owned())
         .collect();
     assert_eq!(values, ["first", "last"]);
-}
-
-async fn wait_until_queued(node: &TestNode, records: usize) {
-    wait_for_metric(node, &format!("sluice_producer_queued_records {records}\n")).await;
-}
-
-async fn wait_for_metric(node: &TestNode, line: &str) {
-    let admin = node.admin();
-    eventually(DEADLINE, line, async || {
-        let metrics = admin.call(Method::GET, "/metrics", ()).await.expect(200);
-        metrics.text.contains(line)
-    })
-    .await;
 }
 
 #[tokio::test]

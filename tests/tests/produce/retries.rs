@@ -95,9 +95,10 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
     let other = create_topic(kafka, 1).await;
     let refused_topic = other.clone();
     proxy.rewrite(move |response: &mut ProduceResponseData| {
-        let of_topic = &mut response.responses[0];
-        if of_topic.name.as_str() == refused_topic {
-            of_topic.partition_responses[0].error_code = ErrorCode::PolicyViolation.code();
+        for of_topic in &mut response.responses {
+            if of_topic.name.as_str() == refused_topic {
+                of_topic.partition_responses[0].error_code = ErrorCode::PolicyViolation.code();
+            }
         }
     });
     let record = |value: u8| json!({"records": [{"value": value}]});

@@ -147,15 +147,29 @@ async fn hundreds_of_workers_lose_nothing_for_ten_minutes() {
     let kafka = TestKafka::start_cluster(3).await;
     let mut rng = SeededRng::from_env();
     let workload = start_workload(&kafka, 300, &mut rng).await;
+    pass_random_faults(&kafka, workload, rng).await;
+}
+
+#[tokio::test]
+#[ignore = "takes ten minutes: make soak"]
+async fn queues_that_share_produce_requests_lose_nothing() {
+    let kafka = TestKafka::start_cluster(3).await;
+    let mut rng = SeededRng::from_env();
+    let mut workload = start_workload(&kafka, 40, &mut rng).await;
+    workload.add_neighbours(&kafka).await;
+    pass_random_faults(&kafka, workload, rng).await;
+}
+
+async fn pass_random_faults(kafka: &TestKafka, workload: QueueWorkload, mut rng: SeededRng) {
     let end = Instant::now() + fault_duration(10.0);
     while Instant::now() < end {
         let fault = *rng.choose(&FAULTS);
-        inject_fault(fault, &kafka, &workload, &mut rng).await;
+        inject_fault(fault, kafka, &workload, &mut rng).await;
     }
     let mut problems = ALLOWED_PROBLEMS.to_vec();
     // On a small machine, this many workers overload a node that was built for tests.
     problems.push((429, "node_busy"));
-    workload.finish(&kafka, problems).await;
+    workload.finish(kafka, problems).await;
 }
 
 #[tokio::test]

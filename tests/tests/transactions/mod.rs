@@ -5,11 +5,13 @@
 //! writers.rs        sequence numbers
 //! sessions.rs       write and commit
 //! dead_nodes.rs     another node ends an open transaction
+//! lost_brokers.rs   writers continue while a broker is away
 //! stale_brokers.rs  a broker is cut off from the controller, or stops
 //! transfers.rs      all of it, while nodes, brokers and the network fail
 //! ```
 
 mod dead_nodes;
+mod lost_brokers;
 mod records;
 mod sessions;
 mod stale_brokers;

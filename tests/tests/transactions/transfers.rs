@@ -4,7 +4,8 @@
 //!   writers ──▶ transfers, journal        sessions: transfers ──▶ debits, credits
 //! ```
 //! Two clients believe that they are the same consumer, and a third one keeps joining and leaving
-//! their group. In the end, each of the four topics must have each transfer once, and in order.
+//! their group. In the end, each of the four topics must have each transfer once, and those of
+//! a key in order.
 //! `SLUICE_FAULT_MINUTES` and `SLUICE_TEST_SEED` work as for the other tests with random faults.
 
 use std::cell::{Cell, RefCell};
@@ -39,7 +40,35 @@ enum Faults {
     LateGroupRequests,
 }
 
+/// How the transfers are spread over the partitions of each topic.
+#[derive(Clone, Copy)]
+struct Spread {
+    partitions: i32,
+    /// The transfers of a writer get these keys in turn.
+    keys_per_writer: u64,
+}
+
+impl Spread {
+    /// A transaction of a session has several batches for a partition.
+    const NARROW: Self = Self {
+        partitions: 3,
+        keys_per_writer: 1,
+    };
+    /// Its produce requests carry the batches of many partitions.
+    const WIDE: Self = Self {
+        partitions: 24,
+        keys_per_writer: 16,
+    };
+
+    fn record(self, topic: &str, transfer: &Value) -> Value {
+        let number = transfer["number"].as_u64().unwrap();
+        let key = json!([transfer["writer"], number % self.keys_per_writer]);
+        json!({"topic": topic, "key": key, "value": transfer})
+    }
+}
+
 struct Bank<'a> {
+    spread: Spread,
     cluster: &'a TestCluster,
     clients: [ApiClient; 3],
     rng: RefCell<SeededRng>,
@@ -53,10 +82,6 @@ struct Bank<'a> {
 /// Returns a transfer. All its fields follow from its writer and number.
 fn transfer(writer: usize, number: u64) -> Value {
     json!({"writer": writer, "number": number, "from": number % 7, "to": number % 5, "cents": number * 3})
-}
-
-fn record(topic: &str, transfer: &Value) -> Value {
-    json!({"topic": topic, "key": transfer["writer"], "value": transfer})
 }
 
 impl Bank<'_> {
@@ -113,8 +138,8 @@ impl Bank<'_> {
         let mut number = 0;
         while !self.is_closing.get() {
             number += 1;
-            let records =
-                ["transfers", "journal"].map(|topic| record(topic, &transfer(writer, number)));
+            let records = ["transfers", "journal"]
+                .map(|topic| self.spread.record(topic, &transfer(writer, number)));
             let body =
                 json!({"writer": format!("w{writer}"), "sequence": number, "records": records});
             self.count(
@@ -149,8 +174,9 @@ impl Bank<'_> {
                 if polled.status == 404 || restarts {
                     break;
                 }
-                let book =
-                    |it: &Value| ["debits", "credits"].map(|topic| record(topic, &it["value"]));
+                let book = |it: &Value| {
+                    ["debits", "credits"].map(|topic| self.spread.record(topic, &it["value"]))
+                };
                 let records: Vec<_> = polled.records().iter().flat_map(book).collect();
                 let body = json!({"cursor": polled["cursor"], "records": records});
                 last = self
@@ -302,24 +328,26 @@ impl Bank<'_> {
     }
 }
 
-/// Returns whether the topic has all transfers. Panics if one is repeated, skipped or changed.
-async fn is_complete(kafka: &TestKafka, topic: &str, ordered: &[u64]) -> bool {
+/// Returns whether the topic has all transfers. Panics if one is repeated or changed, or if its
+/// predecessor with the same key is not before it.
+async fn is_complete(kafka: &TestKafka, topic: &str, spread: Spread, ordered: &[u64]) -> bool {
+    let keys = spread.keys_per_writer;
     let mut found = [0; WRITERS];
+    let mut last_numbers = BTreeMap::new();
     for record in kafka.read_all(topic).await.unwrap() {
         let stored: Value = serde_json::from_str(record.text()).unwrap();
         let writer = stored["writer"].as_u64().unwrap() as usize;
+        let number = stored["number"].as_u64().unwrap();
         found[writer] += 1;
-        assert_eq!(
-            stored,
-            transfer(writer, found[writer]),
-            "in {topic} at {}",
-            record.offset
-        );
+        let place = format!("in {topic}/{} at {}", record.partition, record.offset);
+        assert_eq!(stored, transfer(writer, number), "{place}");
+        let before = last_numbers.insert(record.key, number).unwrap_or(0);
+        assert_eq!(before, number.saturating_sub(keys), "{place}");
     }
     found == ordered
 }
 
-async fn run_bank(faults: Faults, duration: Duration) {
+async fn run_bank(faults: Faults, spread: Spread, duration: Duration) {
     let kafka = TestKafka::builder().brokers(3);
     let kafka = match faults {
         Faults::NodeWithoutKafka => kafka.through_proxy().start().await,
@@ -335,12 +363,13 @@ async fn run_bank(faults: Faults, duration: Duration) {
         }
     };
     for topic in TOPICS {
-        kafka.create_topic(topic, 3).await.unwrap();
+        kafka.create_topic(topic, spread.partitions).await.unwrap();
     }
     // A transaction then has several batches for a partition.
     let cluster = cluster.env("SLUICE_KAFKA__PRODUCER__BATCH_NUM_MESSAGES", 2);
     let cluster = cluster.start().await;
     let bank = Bank {
+        spread,
         cluster: &cluster,
         clients: [0, 1, 2].map(|node| cluster.client(node)),
         rng: RefCell::new(SeededRng::from_env()),
@@ -368,7 +397,7 @@ async fn run_bank(faults: Faults, duration: Duration) {
         for topic in TOPICS {
             let what = format!("{topic} has {ordered:?} transfers");
             eventually(STALL_TIMEOUT, &what, async || {
-                is_complete(&kafka, topic, &ordered).await
+                is_complete(&kafka, topic, spread, &ordered).await
             })
             .await;
         }
@@ -389,28 +418,38 @@ async fn run_bank(faults: Faults, duration: Duration) {
 #[tokio::test]
 #[ignore = "takes three minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_while_a_node_loses_kafka() {
-    run_bank(Faults::NodeWithoutKafka, fault_duration(3.0)).await;
+    run_bank(
+        Faults::NodeWithoutKafka,
+        Spread::NARROW,
+        fault_duration(3.0),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn each_transfer_is_booked_once_and_in_order() {
-    run_bank(Faults::Processes, fault_duration(0.0)).await;
+    run_bank(Faults::Processes, Spread::NARROW, fault_duration(0.0)).await;
 }
 
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_and_in_order() {
-    run_bank(Faults::Processes, fault_duration(10.0)).await;
+    run_bank(Faults::Processes, Spread::WIDE, fault_duration(10.0)).await;
 }
 
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_while_the_network_around_kafka_fails() {
-    run_bank(Faults::Network, fault_duration(10.0)).await;
+    run_bank(Faults::Network, Spread::WIDE, fault_duration(10.0)).await;
 }
 
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_while_requests_of_the_group_arrive_late() {
-    run_bank(Faults::LateGroupRequests, fault_duration(10.0)).await;
+    run_bank(
+        Faults::LateGroupRequests,
+        Spread::NARROW,
+        fault_duration(10.0),
+    )
+    .await;
 }

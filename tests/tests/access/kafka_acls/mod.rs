@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 /// A refusal must come quickly, and not only at the request's deadline of 30 s.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(12);
 
-const PASSWORD: &str = "alice-secret";
+pub(crate) const PASSWORD: &str = "alice-secret";
 
 /// Returns the Kafka that these tests share. `alice` may do only what a test has allowed.
 pub(crate) async fn kafka() -> &'static TestKafka {
@@ -33,7 +33,7 @@ pub(crate) async fn kafka() -> &'static TestKafka {
 }
 
 /// Returns a builder for a node that logs in as `alice` and logs at the level `trace`.
-fn node_builder(kafka: &TestKafka, password: &str) -> TestNodeBuilder {
+pub(crate) fn node_builder(kafka: &TestKafka, password: &str) -> TestNodeBuilder {
     TestNode::builder()
         .bootstrap(&kafka.sasl_bootstrap())
         .env(

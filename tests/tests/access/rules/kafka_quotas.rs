@@ -4,7 +4,6 @@
 //! answers it, and then reads no further request from the same connection for some seconds. If a
 //! response with records would exceed it, Kafka sends one without records.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -16,6 +15,8 @@ use super::kafka_clients::access_file;
 
 /// The quota of the limited principal, in bytes per second.
 const QUOTA: u32 = 10_000;
+
+const PARTITIONS: i32 = 8;
 
 /// Principals without a quota: one with Kafka clients of its own, and one that uses the shared
 /// ones.
@@ -37,7 +38,7 @@ impl QuotaFixture {
         let limited = unique("limited");
         // The broker learns of the quota before it learns of the topic.
         kafka.set_quota(&limited, quota, QUOTA).await.unwrap();
-        kafka.create_topic(&topic, 1).await.unwrap();
+        kafka.create_topic(&topic, PARTITIONS).await.unwrap();
         let access = access_file(&[limited.as_str(), OTHERS[0]], &[OTHERS[1]]);
         let node = builder.kafka(kafka).access(&access).start().await;
         Self {
@@ -61,6 +62,14 @@ impl QuotaFixture {
         self.call(principal, "/produce", message).await;
     }
 
+    /// Writes a small record to each partition.
+    async fn write_to_all_partitions(&self, principal: &str) {
+        let records = (0..PARTITIONS).map(|partition| json!({"partition": partition, "value": 1}));
+        let path = format!("/api/topics/{}/produce", self.topic);
+        let body = json!({"records": Vec::from_iter(records)});
+        self.call(principal, &path, body).await;
+    }
+
     /// Reads one record. Returns how many there were.
     async fn consume(&self, principal: &str, timeout_ms: u32) -> Value {
         let group = format!("{}-{principal}", self.topic);
@@ -70,7 +79,7 @@ impl QuotaFixture {
 
     async fn check_record_count(&self, expected: i64) {
         let ends = self.kafka.end_offsets(&self.topic).await.unwrap();
-        assert_eq!(ends, BTreeMap::from([(0, expected)]));
+        assert_eq!(ends.values().sum::<i64>(), expected);
     }
 }
 
@@ -108,8 +117,8 @@ async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
     let delayed_since = Instant::now();
     let mut records = 1;
     while delayed_since.elapsed() < Duration::from_secs(4) {
-        fixture.write(&fixture.limited, 0).await;
-        records += 1;
+        fixture.write_to_all_partitions(&fixture.limited).await;
+        records += i64::from(PARTITIONS);
     }
     fixture.check_record_count(records).await;
 }

@@ -137,3 +137,8 @@ rd_kafka_resp_err_t sluice_metadata(rd_kafka_t *rk,
         } while (err == RD_KAFKA_RESP_ERR__DESTROY_BROKER);
         return err;
 }
+
+/* Requests the metadata of the client's topics that is neither cached nor requested. Does not block. */
+void sluice_request_missing_metadata(rd_kafka_t *rk) {
+        rd_kafka_metadata_refresh_known_topics(rk, NULL, rd_false /* force */, "partitions were assigned");
+}

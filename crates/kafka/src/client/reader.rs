@@ -13,7 +13,7 @@ use sluice_types::{Offsets, Partition, RecordRef, TopicName, TopicPartition};
 use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
 use super::errors::code_to_error;
-use super::ffi::{NativeRecord, RecordQueue, create_observed};
+use super::ffi::{NativeRecord, RecordQueue, create_observed, request_missing_metadata};
 use super::offset_lookup::offset_list;
 use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, LoggingContext};
 use crate::{Config, Error};
@@ -113,7 +113,10 @@ impl PartitionReader {
     }
 
     pub(crate) fn assign_all(&self, positions: &Offsets) -> Result<(), Error> {
-        Ok(self.parts.consumer.assign(&offset_list(positions)?)?)
+        let consumer = &self.parts.consumer;
+        consumer.assign(&offset_list(positions)?)?;
+        request_missing_metadata(consumer.client());
+        Ok(())
     }
 
     /// Returns the next event, if one comes within `wait`.

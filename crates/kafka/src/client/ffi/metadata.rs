@@ -25,6 +25,15 @@ unsafe extern "C" {
         timeout_ms: c_int,
         metadata: *mut *const sys::rd_kafka_metadata,
     ) -> RDKafkaRespErr;
+    /// Defined in `crates/librdkafka/request.c`.
+    fn sluice_request_missing_metadata(client: *mut sys::rd_kafka_t);
+}
+
+/// Makes a consumer look up the leaders of newly assigned topics now. librdkafka would wait for its
+/// next scan of the topics, which is up to a second away.
+pub(crate) fn request_missing_metadata<C: ClientContext>(client: &Client<C>) {
+    // SAFETY: the client lives through the call, which is allowed on any thread.
+    unsafe { sluice_request_missing_metadata(client.native_ptr()) }
 }
 
 /// Kafka's response to a `Metadata` request that names its topics.
@@ -117,5 +126,61 @@ unsafe fn array<'a, T>(start: *const T, count: c_int) -> &'a [T] {
         Ok(0) | Err(_) => &[],
         // SAFETY: as promised by the caller.
         Ok(count) => unsafe { std::slice::from_raw_parts(start, count) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use rdkafka::config::RDKafkaLogLevel;
+    use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::{ClientConfig, TopicPartitionList};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Requests(AtomicUsize);
+
+    impl ClientContext for Requests {
+        fn log(&self, _: RDKafkaLogLevel, _: &str, line: &str) {
+            let is_request = line.contains("Requesting") && line.contains("were assigned");
+            self.0.fetch_add(is_request.into(), Ordering::Relaxed);
+        }
+    }
+
+    impl ConsumerContext for Requests {}
+
+    #[test]
+    fn the_leaders_of_a_newly_assigned_topic_are_requested_at_once_and_only_once() {
+        const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
+        let cluster = MockCluster::new(1).unwrap();
+        let consumer: BaseConsumer<_> = ClientConfig::new()
+            .set("bootstrap.servers", cluster.bootstrap_servers())
+            .set("group.id", "unused")
+            .set("debug", "metadata")
+            .set_log_level(RDKafkaLogLevel::Debug)
+            .create_with_context(Requests::default())
+            .unwrap();
+        for topic in TOPICS {
+            let wait = Duration::from_secs(30);
+            consumer.fetch_metadata(Some("other"), wait).unwrap();
+            cluster.create_topic(topic, 1, 1).unwrap();
+            let mut partitions = TopicPartitionList::new();
+            partitions.add_partition(topic, 0);
+            consumer.assign(&partitions).unwrap();
+            request_missing_metadata(consumer.client());
+        }
+        let count_requests = || {
+            // The lines of the log wait in a queue, and a poll also returns at each error.
+            while consumer.poll(Duration::from_millis(200)).is_some() {}
+            consumer.context().0.swap(0, Ordering::Relaxed)
+        };
+        // librdkafka's own scan can come first for a topic.
+        assert_ne!(count_requests(), 0);
+
+        request_missing_metadata(consumer.client());
+        assert_eq!(count_requests(), 0);
     }
 }

@@ -7,12 +7,11 @@ use futures::future::join_all;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::{Broker, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use sluice_tests::{ApiClient, TestCluster, TestKafka, eventually};
+use sluice_tests::{ApiClient, TestCluster, TestKafka, eventually, unique};
 use tokio::time::{Instant, sleep};
 
 use super::{expect_values, insist, transaction};
 
-const TOPIC: &str = "orders";
 const WRITERS: usize = 9;
 /// The longest time in which a writer may get no result.
 const MAX_WAIT: Duration = Duration::from_secs(45);
@@ -53,6 +52,7 @@ impl Outage {
 
 struct Writer {
     name: String,
+    topic: String,
     client: ApiClient,
     /// How often it has read its number and repeated its transaction.
     rounds: Cell<u64>,
@@ -61,7 +61,7 @@ struct Writer {
 impl Writer {
     /// Sends the writer's only transaction, and returns the outcome.
     async fn write(&self) -> String {
-        let records = json!([{"topic": TOPIC, "value": 1}]);
+        let records = json!([{"topic": self.topic, "value": 1}]);
         let body = json!({"writer": self.name, "sequence": 1, "records": records});
         let response = insist(async || transaction(&self.client, body.clone()).await).await;
         response.str_field("outcome").to_owned()
@@ -92,10 +92,12 @@ async fn lose_each_coordinator(outage: Outage) {
     let kafka = TestKafka::builder().brokers(3);
     let kafka = kafka.property("auto.leader.rebalance.enable", false);
     let kafka = kafka.start().await;
-    kafka.create_topic(TOPIC, 1).await.unwrap();
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 1).await.unwrap();
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
     let writers = Vec::from_iter((0..WRITERS).map(|number| Writer {
-        name: format!("w{number}"),
+        name: unique("writer"),
+        topic: topic.clone(),
         client: cluster.client(number % 3),
         rounds: Cell::new(0),
     }));
@@ -121,7 +123,7 @@ async fn lose_each_coordinator(outage: Outage) {
         () = losing => {}
         _ = join_all(writers.iter().map(Writer::repeat_forever)) => unreachable!(),
     }
-    expect_values(&kafka, TOPIC, &["1"; WRITERS]).await;
+    expect_values(&kafka, &topic, &["1"; WRITERS]).await;
 }
 
 #[tokio::test]

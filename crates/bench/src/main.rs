@@ -1,9 +1,9 @@
 //! Runs the benchmarks of `docs/internals/benchmarks.md`, one for each subcommand.
 //!
-//! Each benchmark compares Sluice with a plain librdkafka client, or with another version of
-//! Sluice, on the same broker in the same run. The two sides run in alternating rounds, so other
-//! load on the machine affects both. The ratio of the two sides in one round says more than the
-//! figure of one side.
+//! Each benchmark compares Sluice with a native Kafka client, or with another version of Sluice, on
+//! the same broker in the same run. The two sides run in alternating rounds, so other load on the
+//! machine affects both. The ratio of the two sides in one round says more than the figure of one
+//! side.
 //!
 //! ```text
 //! benchmark ──HTTP──▶ sluice (its own process) ──▶ Kafka (its own JVM)
@@ -26,6 +26,7 @@ mod latency;
 mod load;
 mod produce;
 mod queue;
+mod replicated;
 mod stream;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -48,6 +49,7 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
+    Replicated(replicated::Options),
     Compare(compare::Options),
     Scaling(load::scaling::Options),
     Cost(load::cost::Options),
@@ -76,6 +78,7 @@ async fn main() -> Result<(), Error> {
     let kafka = TestKafka::shared().await;
     print_heading(arguments.subcommand_name().unwrap_or_default(), kafka);
     match benchmark {
+        Benchmark::Replicated(options) => replicated::run(kafka, options).await,
         Benchmark::Compare(options) => compare::run(kafka, options).await,
         Benchmark::Scaling(options) => load::scaling::run(kafka, options).await,
         Benchmark::Cost(options) => load::cost::run(kafka, options).await,

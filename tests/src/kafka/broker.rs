@@ -49,6 +49,8 @@ pub struct Broker {
     proxies: Option<(FaultProxy, RewritingProxy)>,
     /// Stands between this broker and the controller, unless the broker is a controller itself.
     controller_link: Option<FaultProxy>,
+    /// Delays the connections of the other brokers to this one.
+    _replication_link: Option<FaultProxy>,
     is_cut_off: AtomicBool,
     is_changed: AtomicBool,
     run: RunDir,
@@ -62,6 +64,7 @@ pub(crate) struct BrokerSetup {
     pub(crate) ports: Vec<ReservedPort>,
     pub(crate) proxies: Option<(FaultProxy, RewritingProxy)>,
     pub(crate) controller_link: Option<FaultProxy>,
+    pub(crate) replication_link: Option<FaultProxy>,
     pub(crate) heap_mib: u32,
 }
 
@@ -83,6 +86,7 @@ impl Broker {
             issuer_keys: common.overrides.get(settings::ISSUER_KEYS).cloned(),
             proxies: setup.proxies,
             controller_link: setup.controller_link,
+            _replication_link: setup.replication_link,
             is_cut_off: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),
             run,

@@ -13,7 +13,7 @@ use super::kafka::TestKafka;
 use super::rewriting_proxy::RewritingProxy;
 use super::settings::{Listeners, ProxiedListener, SharedSettings};
 use super::{class_archive, pool, settings};
-use crate::fault_proxy::FaultProxy;
+use crate::fault_proxy::{Direction, FaultProxy};
 use crate::ports::ReservedPort;
 use crate::{Error, TestTokenIssuer, load};
 
@@ -28,6 +28,7 @@ pub struct TestKafkaBuilder {
     brokers: usize,
     port: Option<u16>,
     initial_rebalance_delay: Duration,
+    replication_delay: Option<Duration>,
     proxied: bool,
     single_controller: bool,
     sasl: bool,
@@ -42,6 +43,7 @@ impl TestKafkaBuilder {
             brokers: 1,
             port: None,
             initial_rebalance_delay: Duration::ZERO,
+            replication_delay: None,
             proxied: false,
             single_controller: false,
             sasl: false,
@@ -72,6 +74,13 @@ impl TestKafkaBuilder {
     /// Sets `group.initial.rebalance.delay.ms`. The default here is 0; Kafka's own default is 3 s.
     pub fn initial_rebalance_delay(mut self, delay: Duration) -> Self {
         self.initial_rebalance_delay = delay;
+        self
+    }
+
+    /// Delays the traffic between the [`brokers`](Self::brokers) by this time in each direction. A
+    /// write with `acks=all` then takes at least twice as long. Clients are not delayed.
+    pub fn replication_delay(mut self, each_way: Duration) -> Self {
+        self.replication_delay = Some(each_way);
         self
     }
 
@@ -197,7 +206,11 @@ impl TestKafkaBuilder {
         let heap_mib = if self.brokers == 1 { 256 } else { 160 };
         let mut setups = Vec::new();
         for (id, ports) in (1..).zip(ports) {
-            setups.push(ports.into_setup(id, heap_mib).await?);
+            let mut setup = ports.into_setup(id, heap_mib).await?;
+            if let Some(each_way) = self.replication_delay {
+                delay_replication(&mut setup, each_way).await?;
+            }
+            setups.push(setup);
         }
         let prepared = setups.into_iter().map(|setup| {
             let common = common.clone();
@@ -254,6 +267,7 @@ impl BrokerPorts {
                 listens: inner.number(),
                 advertises: outer.number(),
             }),
+            replication: None,
         };
         let controller_link = match self.controller_proxy {
             Some(port) => Some(FaultProxy::start_at(port, &self.controller.address()).await?),
@@ -276,9 +290,24 @@ impl BrokerPorts {
             ports,
             proxies,
             controller_link,
+            replication_link: None,
             heap_mib,
         })
     }
+}
+
+/// Gives a broker a listener for the other brokers, behind a proxy with this delay.
+async fn delay_replication(setup: &mut BrokerSetup, each_way: Duration) -> Result<(), Error> {
+    let port = ReservedPort::reserve()?;
+    let proxy = FaultProxy::start(&port.address()).await?;
+    proxy.delay(Direction::Both, each_way);
+    setup.listeners.replication = Some(ProxiedListener {
+        listens: port.number(),
+        advertises: proxy.address().port(),
+    });
+    setup.ports.push(port);
+    setup.replication_link = Some(proxy);
+    Ok(())
 }
 
 /// Runs blocking work on a thread for blocking tasks.

@@ -50,13 +50,15 @@ pub(crate) fn token_properties(issuer: &str) -> [(&'static str, String); 6] {
 /// Lists the ports on which a broker listens, all on 127.0.0.1.
 #[derive(Debug, Clone)]
 pub(crate) struct Listeners {
-    /// For the harness and the other brokers.
+    /// For the harness, and for the other brokers unless there is `replication`.
     pub(crate) plain: u16,
     pub(crate) controller: u16,
     /// Requires a user and a password.
     pub(crate) sasl: Option<u16>,
     /// Advertises another port than its own: that of a proxy.
     pub(crate) proxied: Option<ProxiedListener>,
+    /// For the other brokers, which reach it through a proxy.
+    pub(crate) replication: Option<ProxiedListener>,
 }
 
 /// The port on which a broker listens behind a proxy, and the proxy's port, which the broker
@@ -115,7 +117,6 @@ pub(crate) fn server_properties(
         names.extend(common.controller_links.keys().copied().map(link_name));
         set("controller.listener.names", names.join(","));
     }
-    set("inter.broker.listener.name", "PLAINTEXT".into());
     set("log.dirs", data.display().to_string());
     set_listeners(id, listeners, common, &mut set);
 
@@ -191,6 +192,14 @@ fn set_listeners(
         bound.push(at("PROXIED", proxied.listens));
         advertised.push(at("PROXIED", proxied.advertises));
     }
+    if let Some(replication) = listeners.replication {
+        protocols.push_str(",REPLICATION:PLAINTEXT");
+        bound.push(at("REPLICATION", replication.listens));
+        advertised.push(at("REPLICATION", replication.advertises));
+        set("inter.broker.listener.name", "REPLICATION".into());
+    } else {
+        set("inter.broker.listener.name", "PLAINTEXT".into());
+    }
     set("listeners", bound.join(","));
     set("advertised.listeners", advertised.join(","));
     set("listener.security.protocol.map", protocols);
@@ -218,6 +227,7 @@ mod tests {
             controller: 2,
             sasl: None,
             proxied: None,
+            replication: None,
         }
     }
 

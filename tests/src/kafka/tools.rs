@@ -1,12 +1,24 @@
 //! Runs Kafka's command-line programs against a running Kafka.
 
 use std::ffi::OsStr;
+use std::process::Command;
 
 use super::builder::run_blocking;
 use super::kafka::TestKafka;
 use crate::Error;
 
 impl TestKafka {
+    /// Returns the command `java` with the jars of the brokers, which include Kafka's Java client.
+    ///
+    /// # Errors
+    /// For an external Kafka.
+    pub fn java_command(&self) -> Result<Command, Error> {
+        let jars = self.managed_brokers("java_command")?[0].jars();
+        let mut command = Command::new(jars.java());
+        command.arg("-cp").arg(jars.class_path());
+        Ok(command)
+    }
+
     /// Runs the Java class `main` with the address of Kafka and these arguments. `what` is the
     /// method that needs it.
     pub(super) async fn run_tool(

@@ -1,6 +1,10 @@
 //! Measures how fast a topic is read to its end, over HTTP and with a librdkafka consumer.
 
+use std::iter;
+use std::ops::RangeInclusive;
+
 use sluice_tests::cpu_time::CpuTime;
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::{Error, TestKafka, TestNode, unique};
 use tokio::time::Instant;
 
@@ -61,6 +65,31 @@ impl<'a> FilledTopic<'a> {
         })
     }
 
+    /// Creates a topic with at least this number of records. Each stored batch has a random number
+    /// of them from `batch_records`, and all partitions have the same number of batches.
+    ///
+    /// # Errors
+    /// If Kafka refuses the topic or a record.
+    pub(crate) async fn create_in_batches(
+        kafka: &'a TestKafka,
+        partitions: i32,
+        min_records: u64,
+        record_bytes: usize,
+        batch_records: RangeInclusive<usize>,
+    ) -> Result<Self, Error> {
+        let mut topic = Self::create(kafka, partitions, 0, record_bytes).await?;
+        let mut rng = fastrand::Rng::with_seed(1);
+        while topic.records < min_records {
+            let batches = (0..partitions).flat_map(|partition| {
+                let record = TestRecord::value("x".repeat(record_bytes)).partition(partition);
+                iter::repeat_n(record, rng.usize(batch_records.clone()))
+            });
+            let written = kafka.produce(&topic.name, batches).await?;
+            topic.records += written.len() as u64;
+        }
+        Ok(topic)
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -79,8 +108,18 @@ impl<'a> FilledTopic<'a> {
 
     /// Reads all records with a native consumer in its own process.
     pub(crate) async fn read_natively(&self, settings: NativeSettings) -> ReadRun {
+        self.read_natively_at(self.kafka.bootstrap(), settings)
+            .await
+    }
+
+    /// Does the same with another address of Kafka, such as that of a proxy.
+    pub(crate) async fn read_natively_at(
+        &self,
+        bootstrap: &str,
+        settings: NativeSettings,
+    ) -> ReadRun {
         let mut child = NativeProcess::start(&NativeTask::ReadTopic(ReadTopicTask {
-            bootstrap: self.kafka.bootstrap().to_owned(),
+            bootstrap: bootstrap.to_owned(),
             topic: self.name.clone(),
             group: unique("native"),
             settings,

@@ -15,6 +15,7 @@ use super::relay::find_body;
 #[derive(Debug)]
 pub(crate) struct KeepAliveConnection {
     stream: TcpStream,
+    content_type: &'static str,
     request: Vec<u8>,
     response: Vec<u8>,
     /// Where the body of the response is.
@@ -37,10 +38,16 @@ impl KeepAliveConnection {
         stream.set_nodelay(true)?;
         Ok(Self {
             stream,
+            content_type: "application/json",
             request: Vec::new(),
             response: Vec::new(),
             body: 0..0,
         })
+    }
+
+    /// Sets the media type of the requests' bodies, instead of `application/json`.
+    pub(crate) fn set_content_type(&mut self, content_type: &'static str) {
+        self.content_type = content_type;
     }
 
     /// Sends a POST request with a JSON body. Returns the body of the response.
@@ -62,8 +69,9 @@ impl KeepAliveConnection {
         self.request.clear();
         write!(
             self.request,
-            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\
+            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: {}\r\n\
              content-length: {}\r\n\r\n{body}",
+            self.content_type,
             body.len()
         )
         .expect("a vector takes every byte");

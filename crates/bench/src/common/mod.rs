@@ -36,5 +36,6 @@ pub(crate) use stats::{Summary, millis, percentile, turns};
 pub(crate) use table::Table;
 pub(crate) use timed_records::{RecordDelays, TimedRecords};
 pub(crate) use writer::{
-    ProduceLoad, ProduceResult, WriteTask, call_empty_handler, json_value, write_over_http,
+    ProduceLoad, ProduceResult, WriteTask, call_empty_handler, json_value, run_writers,
+    write_over_http,
 };

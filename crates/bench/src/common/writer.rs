@@ -141,7 +141,7 @@ pub(crate) async fn call_empty_handler(
 
 /// Runs a writer for each connection. Each one sends one request after another. Measures the CPU
 /// time of the process `pid`.
-async fn run_writers<C>(
+pub(crate) async fn run_writers<C>(
     seconds: f64,
     records_per_request: usize,
     pid: u32,

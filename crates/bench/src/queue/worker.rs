@@ -12,7 +12,7 @@ use crate::common::KeepAliveConnection;
 pub(super) const QUEUE_IS_EMPTY: &str = "the queue is empty: see --messages";
 
 /// A client that does nothing with its messages.
-pub(super) trait Worker {
+pub(crate) trait Worker {
     /// Acknowledges its messages, waits for the confirmation, and takes the next ones. Returns
     /// their number.
     async fn next_batch(&mut self) -> usize;
@@ -31,7 +31,7 @@ pub(super) async fn take_messages(workers: &mut [impl Worker], count: usize) {
 }
 
 /// A worker of Sluice, which acknowledges its messages with the request for the next ones.
-pub(super) struct HttpWorker {
+pub(crate) struct HttpWorker {
     connection: KeepAliveConnection,
     path: String,
     batch: usize,
@@ -53,7 +53,7 @@ impl HttpWorker {
     }
 
     /// Connects `count` workers to a node. Each asks for `batch` messages at a time.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         node: &ApiClient,
         queue: &TestQueue,
         count: usize,

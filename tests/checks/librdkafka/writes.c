@@ -56,6 +56,7 @@ static int record_count, result_count;
 static long total_records, total_written;
 static atomic_long total_requests, total_batches;
 static bool is_down[BROKERS + 1];
+static char last_failure[200];
 
 /* Faults that other threads cause. Each counts down to 0. */
 static atomic_int errors_after_append, cut_responses, short_sends, broken_sends;
@@ -178,6 +179,11 @@ on_new(rd_kafka_t *rk, const rd_kafka_conf_t *conf, void *opaque, char *error, s
         return rd_kafka_interceptor_add_on_request_sent(rk, "sizes", on_request_sent, NULL);
 }
 
+static void note_failure(const struct record *record, rd_kafka_resp_err_t err) {
+        snprintf(last_failure, sizeof(last_failure), "%s in %s/%d", rd_kafka_err2name(err), topics[record->topic],
+                 record->partition);
+}
+
 static void on_delivery(rd_kafka_t *rk, const rd_kafka_message_t *message, void *opaque) {
         struct record *record = message->_private;
 
@@ -187,6 +193,8 @@ static void on_delivery(rd_kafka_t *rk, const rd_kafka_message_t *message, void 
         record->status          = rd_kafka_message_status(message);
         record->reported_offset = message->offset;
         result_count++;
+        if (message->err)
+                note_failure(record, message->err);
 }
 
 static void fail_with_fatal_error(void) {
@@ -220,6 +228,8 @@ static void write_record(int topic, int partition, int value_bytes, int header_b
         err     = rd_kafka_producev(producer, RD_KAFKA_V_TOPIC(topics[topic]), RD_KAFKA_V_PARTITION(partition),
                                     RD_KAFKA_V_VALUE(bytes, value_bytes), RD_KAFKA_V_HEADER("h", bytes, header_bytes),
                                     RD_KAFKA_V_TIMESTAMP(record_count), RD_KAFKA_V_OPAQUE(record), RD_KAFKA_V_END);
+        if (err)
+                note_failure(record, err);
         if (err == RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED)
                 record_count--;
         else if (err == RD_KAFKA_RESP_ERR__FATAL)
@@ -395,7 +405,7 @@ static void run_round(void) {
         cause_faults(300);
         repair();
         /* A partition can still have a refusal to return. */
-        AWAIT(write_everywhere(), step(), "writes still fail after the repair");
+        AWAIT(write_everywhere(), step(), "writes still fail after the repair: %s", last_failure);
         compare_with_logs();
         cause_faults(30);
 

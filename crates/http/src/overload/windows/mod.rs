@@ -268,7 +268,11 @@ impl Drop for OpenRequest {
                 let write_delay = write_time.saturating_sub(state.base_delay.time());
                 state.note_served(self.reported_delay.get() + write_delay, now);
             }
-            Ending::Refused(cause) => state.note_congestion(cause, now),
+            Ending::Refused(cause) => {
+                // On a busy node, even a single write waits for the processor.
+                state.base_delay.set(Duration::ZERO);
+                state.note_congestion(cause, now);
+            }
             Ending::Dropped if now - self.begun_at >= MAX_DELAY => {
                 state.note_abandoned(self.begun_at, now)
             }

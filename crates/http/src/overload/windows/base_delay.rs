@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{MAX_DELAY, STANDING_AFTER};
+use super::STANDING_AFTER;
 
 /// The part of a write's time that refusals cannot shorten, such as the latency of the most distant
 /// broker (RFC 6817).
@@ -26,10 +26,10 @@ impl BaseDelay {
         self.time
     }
 
-    /// Returns the bound on the further delay. Even without a queue, a write may have to wait for the
-    /// produce request in flight before its own round trip begins.
-    pub(super) fn max_delay(&self) -> Duration {
-        self.time + MAX_DELAY
+    /// Returns the longest time of a write without a queue. It may have to wait for the produce request
+    /// in flight before its own round trip begins.
+    pub(super) fn longest_write_time(&self) -> Duration {
+        2 * self.time
     }
 
     pub(super) fn set(&mut self, time: Duration) {

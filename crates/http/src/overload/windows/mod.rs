@@ -24,6 +24,10 @@ use base_delay::BaseDelay;
 /// The smallest window. Its requests show when the flow has recovered.
 const MIN_WINDOW: usize = 4;
 
+/// The delay from which a response is late. In a full window, the delay varies around its bound, but
+/// does not fall to half of it.
+const LATE: Duration = MAX_DELAY.checked_div(2).unwrap();
+
 /// How often a window of writes is drained, beginning at its start, as in BBR's ProbeRTT. A latency
 /// that has risen gradually looks like a queue until the base delay is measured again.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,10 +51,29 @@ struct FlowState {
     window: Option<Window>,
 }
 
-/// A time in which every response of a flow has been late.
+/// A time in which the responses of a flow have been late.
 struct LateRun {
     since: Instant,
+    /// Until then, a prompt response does not end the run, because a request has reported that it
+    /// waited for others. The queue can be on one of several threads, or serve its newest first.
+    certain_until: Instant,
     has_client_left: bool,
+}
+
+/// The times that a served request has taken.
+#[derive(Clone, Copy)]
+struct ServedTimes {
+    /// The time in which it has waited only for other requests.
+    reported_delay: Duration,
+    /// The time of its write, of which an unknown part is a wait for other requests.
+    write_time: Duration,
+}
+
+impl ServedTimes {
+    /// Returns its whole wait for other requests, if its write takes `own_time` without them.
+    fn delay(self, own_time: Duration) -> Duration {
+        self.reported_delay + self.write_time.saturating_sub(own_time)
+    }
 }
 
 /// The times of the recent events of one kind.
@@ -135,7 +158,7 @@ impl FlowState {
         let Some(window) = &mut self.window else {
             return Ok(());
         };
-        let counted_time = self.base_delay.time() + self.base_delay.max_delay();
+        let counted_time = self.base_delay.longest_write_time() + MAX_DELAY;
         window.served.forget_older_than(counted_time, now);
         window.refused.forget_older_than(STANDING_AFTER, now);
         if self.open < MIN_WINDOW {
@@ -178,24 +201,28 @@ impl FlowState {
         }
     }
 
-    fn note_served(&mut self, queueing_delay: Duration, now: Instant) {
+    fn note_served(&mut self, times: ServedTimes, now: Instant) {
         let mut refused = 0;
         if let Some(window) = &mut self.window {
             window.served.note(now);
             refused = window.refused.count();
         }
         // One prompt response shows that the others have another cause, such as a slow partition.
-        // In a full window, the delay varies around its bound, but does not fall to half of it.
-        if queueing_delay < MAX_DELAY / 2 {
-            self.late_run = None;
+        if times.delay(self.base_delay.time()) < LATE {
+            self.late_run.take_if(|run| now >= run.certain_until);
             return;
         }
         let run = self.late_run.get_or_insert(LateRun {
             since: now,
+            certain_until: now,
             has_client_left: false,
         });
+        if times.reported_delay >= LATE {
+            run.certain_until = now + STANDING_AFTER;
+        }
         let is_standing = now - run.since >= STANDING_AFTER;
-        let exceeds_bound = queueing_delay >= self.base_delay.max_delay() || refused > 0;
+        let least_delay = times.delay(self.base_delay.longest_write_time());
+        let exceeds_bound = least_delay >= MAX_DELAY || refused > 0;
         let does_harm = self.open + refused > SHORT_LENGTH || run.has_client_left;
         if is_standing && exceeds_bound && does_harm {
             self.note_congestion(Congestion::ThisNode, now);
@@ -265,8 +292,11 @@ impl Drop for OpenRequest {
                     state.base_delay.raise_to_pause(write_time, now);
                 }
                 state.base_delay.note_write(write_time, now);
-                let write_delay = write_time.saturating_sub(state.base_delay.time());
-                state.note_served(self.reported_delay.get() + write_delay, now);
+                let times = ServedTimes {
+                    reported_delay: self.reported_delay.get(),
+                    write_time,
+                };
+                state.note_served(times, now);
             }
             Ending::Refused(cause) => {
                 // On a busy node, even a single write waits for the processor.

@@ -361,6 +361,36 @@ async fn a_few_clients_are_refused_only_for_a_while_after_one_has_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_queue_on_one_of_two_threads_keeps_its_window() {
+    const QUEUE_DELAY: Duration = Duration::from_secs(1);
+    let windows = Windows::default();
+    let write = || windows.open(flow(Activity::Write, "orders"));
+    let mut queue = VecDeque::new();
+    for step in 0..20 * STEPS_PER_SECOND {
+        // The first write of each step finds the idle thread, and the others find the busy one.
+        let mut admitted = (0..5).filter_map(|_| write().ok());
+        let prompt = admitted.next();
+        queue.extend(admitted);
+        if let Some(prompt) = prompt {
+            prompt.end(Ending::Served);
+        }
+        advance(STEP).await;
+        if let Some(mut late) = queue.pop_front() {
+            late.begin_work();
+            late.report_delay(QUEUE_DELAY);
+            late.end(Ending::Served);
+        }
+        if step >= 8 * STEPS_PER_SECOND {
+            assert!(
+                queue.len() <= SHORT_LENGTH,
+                "{} in step {step}",
+                queue.len()
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_for_records_is_no_delay() {
     let windows = Windows::default();
     let poll = || windows.open(flow(Activity::Poll, "orders")).unwrap();

@@ -187,7 +187,7 @@ async fn require_group(
         return Ok(());
     };
     // A topic that does not exist has its own error.
-    group_move::partitions_of(&admin, topic).await?;
+    group_move::partitions_of(&admin, [*topic]).await?;
     let detail = format!(
         "No consumer group {group} has read {topic}. To give it its first offsets there, set create."
     );
@@ -205,7 +205,7 @@ async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Prob
         Some(PartitionInQuery(partition)) => {
             Partitions::from_iter([TopicPartition { topic, partition }])
         }
-        None => group_move::partitions_of(&admin, &topic).await?,
+        None => group_move::partitions_of(&admin, [&topic]).await?,
     };
     let logs = group_move::log_bounds(&admin, &partitions).await?;
     let mover = request.group_mover(&group);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use sluice_cluster::group_move::partitions_of;
 use sluice_cluster::queues::PutMode;
 use sluice_http::error::FieldError;
 use sluice_kafka::Error as KafkaError;
-use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_types::{Offsets, PartitionMap, QueueGroup, QueueSpec, QueueStart, StartPoint};
 
@@ -176,7 +176,7 @@ async fn find_offsets(
     topics: &BTreeSet<TopicName>,
 ) -> Result<Offsets, Problem> {
     let admin = request.admin();
-    let partitions = all_partitions(&admin, topics).await?;
+    let partitions = partitions_of(&admin, topics).await?;
     let mut given = given.clone();
     given.retain(|at, _| topics.contains(&at.topic));
     let unknown: Partitions = given
@@ -207,22 +207,6 @@ async fn find_offsets(
     let logs = ranges.iter().filter_map(|(at, log)| Some((at, (*log)?)));
     let logs = require_all(logs.collect(), &partitions)?;
     choose_offsets(&found, &given, &logs).map_err(|message| invalid_field("start", message))
-}
-
-async fn all_partitions(
-    admin: &Admin<'_>,
-    topics: &BTreeSet<TopicName>,
-) -> Result<Partitions, KafkaError> {
-    let mut topics = Vec::from_iter(topics.iter().cloned());
-    let describing = admin
-        .kafka
-        .describe_topics(&topics, &admin.identity, admin.deadline);
-    let counts = describing.await?;
-    topics.retain(|topic| !counts.contains_key(topic));
-    if !topics.is_empty() {
-        return Err(KafkaError::TopicNotFound(topics));
-    }
-    Ok(Partitions::all_of(&counts))
 }
 
 /// Returns for each log the offset that Kafka has found, or else the given one. An empty log needs none.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use sluice_kafka::admin::{Admin, MetadataScope};
+use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_kafka::{Error, Kafka, LostCommits};
 use sluice_raft::{Node, RegistryHandle};
@@ -84,15 +84,24 @@ pub fn position(committed: Option<Offset>, log: &LogBounds) -> Offset {
     committed.unwrap_or(log.first).max(log.first)
 }
 
+/// Returns all partitions of these topics. One request to Kafka covers them.
+///
 /// # Errors
-/// If the topic does not exist, or Kafka does not describe it.
-pub async fn partitions_of(admin: &Admin<'_>, topic: &TopicName) -> Result<Partitions, Error> {
-    let metadata = admin.metadata(MetadataScope::Topic(topic.clone())).await?;
-    let partitions = metadata.topics.values().flatten().map(|it| TopicPartition {
-        topic: topic.clone(),
-        partition: it.partition,
-    });
-    Ok(partitions.collect())
+/// If a topic does not exist, or Kafka does not describe it.
+pub async fn partitions_of<'a>(
+    admin: &Admin<'_>,
+    topics: impl IntoIterator<Item = &'a TopicName>,
+) -> Result<Partitions, Error> {
+    let mut topics = Vec::from_iter(topics.into_iter().cloned());
+    let describing = admin
+        .kafka
+        .describe_topics(&topics, &admin.identity, admin.deadline);
+    let counts = describing.await?;
+    topics.retain(|topic| !counts.contains_key(topic));
+    if !topics.is_empty() {
+        return Err(Error::TopicNotFound(topics));
+    }
+    Ok(Partitions::all_of(&counts))
 }
 
 /// Returns the bounds of all these partitions.
@@ -104,9 +113,7 @@ pub async fn log_bounds(
     partitions: &Partitions,
 ) -> Result<PartitionMap<LogBounds>, Error> {
     let mut missing = partitions.clone();
-    for topic in partitions.topics().keys() {
-        missing.take(&partitions_of(admin, topic).await?);
-    }
+    missing.take(&partitions_of(admin, partitions.topics().keys()).await?);
     if !missing.is_empty() {
         return Err(Error::PartitionNotFound(missing));
     }

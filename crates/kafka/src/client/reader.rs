@@ -109,13 +109,20 @@ impl PartitionReader {
             list.add_partition_offset(topic.as_str(), partition, RawOffset::Offset(offset))
                 .map_err(|error| Error::Internal(error.to_string()))?;
         }
-        Ok(self.parts.consumer.assign(&list)?)
+        self.assign_list(&list)
     }
 
+    /// As [`assign`](Self::assign), for several topics.
     pub(crate) fn assign_all(&self, positions: &Offsets) -> Result<(), Error> {
+        self.assign_list(&offset_list(positions)?)
+    }
+
+    fn assign_list(&self, list: &TopicPartitionList) -> Result<(), Error> {
         let consumer = &self.parts.consumer;
-        consumer.assign(&offset_list(positions)?)?;
-        request_missing_metadata(consumer.client());
+        consumer.assign(list)?;
+        if list.count() > 0 {
+            request_missing_metadata(consumer.client());
+        }
         Ok(())
     }
 

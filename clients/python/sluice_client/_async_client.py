@@ -27,6 +27,7 @@ from ._types import (
     Record,
     StreamOptions,
     StreamRecord,
+    Subscription,
     WorkOptions,
     WriteFormats,
     Written,
@@ -116,7 +117,7 @@ class AsyncClient:
 
     async def consume(
         self,
-        topics: str | Sequence[str],
+        topics: Subscription,
         handler: Callable[[Record], object],
         *,
         group: str,
@@ -136,7 +137,7 @@ class AsyncClient:
                     refuse_generator(result)
 
     async def records(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+        self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
     ) -> AsyncGenerator[Record, None]:
         """As `consume`, but yields the records. One counts as processed when the loop asks for the next.
 
@@ -148,7 +149,7 @@ class AsyncClient:
                     yield record
 
     async def batches(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+        self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
     ) -> AsyncGenerator[list[Record], None]:
         """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         async with self._open(Session, topics, group, options) as session:
@@ -158,7 +159,7 @@ class AsyncClient:
 
     async def transform(
         self,
-        topics: str | Sequence[str],
+        topics: Subscription,
         handler: Callable[[Record], Output | Awaitable[Output]],
         *,
         group: str,

@@ -31,6 +31,7 @@ from ._types import (
     Record,
     StreamOptions,
     StreamRecord,
+    Subscription,
     WorkOptions,
     WriteFormats,
     Written,
@@ -108,7 +109,7 @@ class Client:
 
     def consume(
         self,
-        topics: str | Sequence[str],
+        topics: Subscription,
         handler: Callable[[Record], object],
         *,
         group: str,
@@ -125,7 +126,7 @@ class Client:
                     refuse_generator(result)
 
     def records(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+        self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
     ) -> Generator[Record, None, None]:
         """As `consume`, but yields the records. See `AsyncClient.records`."""
         with self._open(Session, topics, group, options) as session:
@@ -133,7 +134,7 @@ class Client:
                 yield from session.one_by_one(polled)
 
     def batches(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+        self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
     ) -> Generator[list[Record], None, None]:
         """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         with self._open(Session, topics, group, options) as session:
@@ -142,7 +143,7 @@ class Client:
 
     def transform(
         self,
-        topics: str | Sequence[str],
+        topics: Subscription,
         handler: Callable[[Record], Output],
         *,
         group: str,

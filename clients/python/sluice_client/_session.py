@@ -6,7 +6,7 @@ import os
 import re
 import secrets
 import socket
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -15,7 +15,20 @@ from ._handlers import warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, pause, poll_wait_ms, repeat
 from ._log import log
 from ._stop import Stop
-from ._types import ConsumeOptions, Json, Place, Record, RecordError, SluiceError, checked, decode, names, place_of
+from ._types import (
+    ConsumeOptions,
+    Json,
+    Place,
+    Record,
+    RecordError,
+    SluiceError,
+    Subscription,
+    TopicPattern,
+    checked,
+    decode,
+    names,
+    place_of,
+)
 
 # Seconds between two commits during slow work.
 COMMIT_INTERVAL = 5.0
@@ -24,9 +37,7 @@ COMMIT_INTERVAL = 5.0
 class Session:
     """Methods that are not `async` can run on another thread."""
 
-    def __init__(
-        self, http: Http, stop: Stop, topics: str | Sequence[str], group: str, options: ConsumeOptions
-    ) -> None:
+    def __init__(self, http: Http, stop: Stop, topics: Subscription, group: str, options: ConsumeOptions) -> None:
         self._http = http
         self._stop = stop
         # With an id, subscribe can be repeated.
@@ -39,7 +50,7 @@ class Session:
             "max_records": spec.pop("max_records", 500),
             "max_bytes_total": spec.pop("max_bytes_total", None),
         }
-        self._spec: Json = spec | {"group_id": group, "topics": names(topics)}
+        self._spec: Json = spec | {"group_id": group} | subscription_fields(topics)
         self._path = "/api/consumers/" + quote(spec["consumer_id"], safe="")
         self._cursor: str | None = None
         self._renewal: asyncio.Task[None] | None = None
@@ -177,6 +188,15 @@ class Session:
         async with self._committing:
             if self._renewal:
                 self._renewal.cancel()
+
+
+def subscription_fields(topics: Subscription) -> Json:
+    if isinstance(topics, TopicPattern):
+        return {"topic_pattern": topics.pattern}
+    if isinstance(topics, re.Pattern):
+        # Its flags and its syntax are Python's, which the node does not have.
+        raise TypeError('to subscribe by pattern, pass TopicPattern("orders-.*") instead of a compiled expression')
+    return {"topics": names(topics)}
 
 
 def default_id() -> str:

@@ -4,7 +4,7 @@ import contextlib
 import json
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from ._handlers import reason_of, verdict_of
@@ -22,6 +22,7 @@ from ._types import (
     RecordError,
     Reject,
     SluiceError,
+    Subscription,
     WriteFormats,
     checked,
     encode,
@@ -57,7 +58,7 @@ class Transformer(Session):
         self,
         http: Http,
         stop: Stop,
-        topics: str | Sequence[str],
+        topics: Subscription,
         group: str,
         options: ConsumeOptions,
         output: WriteFormats | None,
@@ -100,7 +101,7 @@ class Transformer(Session):
                 return
             results.append(Result(place_of(record)))
             yield record
-            if results[-1].error and not self._dead_letter_topic:
+            if results[-1].error and not self._can_become_dead_letter(results[-1]):
                 return
         if records:
             fitting = len(records) * TRANSACTION_WORK / max(time.monotonic() - began, 1e-6)
@@ -130,7 +131,7 @@ class Transformer(Session):
     async def _try_to_commit(self, results: list[Result]) -> bool:
         """Returns `False` if the node has refused the output for a record, which then has an `error`."""
         for index, result in enumerate(results):
-            if result.error and (result.is_dead_letter or not self._dead_letter_topic):
+            if result.error and not self._can_become_dead_letter(result):
                 self._go_back(result, results[:index])
                 return True
             if result.error:
@@ -152,6 +153,11 @@ class Transformer(Session):
                 self._before_failure -= {result.place for result in results}
             self._poll["max_records"] = len(self._before_failure)
         return True
+
+    def _can_become_dead_letter(self, result: Result) -> bool:
+        # A pattern can match the dead letter topic. Its records would then be copied to it without end.
+        is_dead_letter = result.is_dead_letter or result.place.topic == self._dead_letter_topic
+        return bool(self._dead_letter_topic) and not is_dead_letter
 
     def _go_back(self, failure: Result, before: list[Result]) -> None:
         self._failure = failure

@@ -120,6 +120,17 @@ class Written:
     timestamp: int | None
 
 
+@dataclass(frozen=True)
+class TopicPattern:
+    """The topics whose whole name matches a regular expression, including those that are created later."""
+
+    pattern: str
+    """For example `orders-.*`. The node evaluates it, so it cannot have lookarounds or backreferences."""
+
+
+Subscription = str | Sequence[str] | TopicPattern
+
+
 class ReadFormats(TypedDict, total=False):
     key_format: WriteFormat | Literal["auto"]
     """By default `string`."""

@@ -104,6 +104,11 @@ def test_a_dropped_client_ends_its_threads(node, topic):
     wait_until(lambda: set(threading.enumerate()) <= before)
 
 
+def test_a_compiled_expression_is_refused_with_advice():
+    with Client() as client, pytest.raises(TypeError, match="TopicPattern"):
+        client.consume(re.compile("orders-.*"), print, group="billing")
+
+
 def test_calls_raise_if_the_thread_of_the_client_dies():
     async def end_thread(request):
         raise SystemExit

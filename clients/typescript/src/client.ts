@@ -19,6 +19,7 @@ import type {
   ProduceOptions,
   StreamOptions,
   StreamRecord,
+  Subscription,
   TransformOptions,
   WorkOptions,
   Written,
@@ -98,7 +99,7 @@ export class Client {
    * @throws {RecordError} for that record.
    */
   async consume<Value = Json>(
-    topics: string | string[],
+    topics: Subscription,
     handler: (record: KafkaRecord<Value>) => unknown,
     options: ConsumeOptions,
   ): Promise<void> {
@@ -118,7 +119,7 @@ export class Client {
    * A record counts as processed when the loop asks for the next one. So the record at which the loop
    * ends, by `break` or an exception, comes again. It is logged, and the session leaves its group.
    */
-  async *records<Value = Json>(topics: string | string[], options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>> {
+  async *records<Value = Json>(topics: Subscription, options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>> {
     rules.check(options, rules.CONSUME);
     const { stop, end } = this.begin(options.signal);
     try {
@@ -129,10 +130,7 @@ export class Client {
   }
 
   /** As `records`, but yields the 1 to `max_records` records of each poll, and commits them together. */
-  async *batches<Value = Json>(
-    topics: string | string[],
-    options: ConsumeOptions,
-  ): AsyncGenerator<KafkaRecord<Value>[]> {
+  async *batches<Value = Json>(topics: Subscription, options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>[]> {
     rules.check(options, rules.CONSUME);
     const { stop, end } = this.begin(options.signal);
     try {
@@ -157,7 +155,7 @@ export class Client {
    * @throws {RecordError} as `consume` does, unless there is a `dead_letter_topic`.
    */
   async transform<Value = Json>(
-    topics: string | string[],
+    topics: Subscription,
     handler: (record: KafkaRecord<Value>) => Output | Promise<Output>,
     options: TransformOptions,
   ): Promise<void> {

@@ -4,7 +4,7 @@ import { decode, nameOf, type Place, placeOf } from "./records.js";
 import { hostName, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
 import { handleInTrace } from "./trace.js";
-import type { ConsumeOptions, Json, KafkaRecord } from "./types.js";
+import type { ConsumeOptions, Json, KafkaRecord, Subscription } from "./types.js";
 
 /** The time between two commits during slow work. */
 const COMMIT_INTERVAL_MS = 5_000;
@@ -27,13 +27,13 @@ export class Session {
   constructor(
     protected readonly http: Http,
     protected readonly stop: Stop,
-    topics: string | string[],
+    topics: Subscription,
     protected readonly options: ConsumeOptions,
   ) {
     const { group, signal, max_records = 500, max_bytes_total, ...others } = options;
     // With an id, subscribe can be repeated.
     const { consumer_id = defaultId(), value_format = "json" } = others;
-    this.spec = { ...others, consumer_id, value_format, group_id: group, topics: [topics].flat() };
+    this.spec = { ...others, consumer_id, value_format, group_id: group, ...subscriptionFields(topics) };
     this.path = `/api/consumers/${encodeURIComponent(consumer_id)}`;
     this.pollTimeout = http.pollTimeout(options.session_timeout_ms ?? 30_000);
     const timeout_ms = pollWait(this.pollTimeout);
@@ -177,6 +177,15 @@ export class Session {
     await this.committing?.catch(() => {});
     this.stopRenewal?.();
   }
+}
+
+function subscriptionFields(topics: Subscription): object {
+  if (typeof topics === "string" || Array.isArray(topics)) return { topics: [topics].flat() };
+  // A RegExp is refused, because it matches parts of a name, and the node matches whole names.
+  if (typeof topics?.pattern !== "string") {
+    throw new TypeError('the topics must be a name, an array of names, or a pattern such as { pattern: "orders-.*" }');
+  }
+  return { topic_pattern: topics.pattern };
 }
 
 /** Has at most 64 characters. The names of pods differ at their end. */

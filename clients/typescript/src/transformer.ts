@@ -14,7 +14,7 @@ import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
 import { handleInTrace } from "./trace.js";
-import type { Json, KafkaRecord, Output, TransformOptions } from "./types.js";
+import type { Json, KafkaRecord, Output, Subscription, TransformOptions } from "./types.js";
 
 /** The work for one transaction. A transaction commits a whole poll, so slow work needs small polls. */
 const TRANSACTION_WORK_MS = 2_000;
@@ -47,7 +47,7 @@ export class Transformer extends Session {
   private beforeFailure = new Map<string, Place>();
   private giveUpAt = Infinity;
 
-  constructor(http: Http, stop: Stop, topics: string | string[], options: TransformOptions) {
+  constructor(http: Http, stop: Stop, topics: Subscription, options: TransformOptions) {
     const { output, dead_letter_topic, ...input } = options;
     super(http, stop, topics, input);
     this.pollBody.commit = false;
@@ -86,7 +86,7 @@ export class Transformer extends Session {
       } catch (cause) {
         if (isGenerator(output)) throw new TypeError(GENERATOR_HANDLER);
         result.error = new RecordError(result.place, cause);
-        if (!this.deadLetterTopic) return results;
+        if (!this.deadLetterTopicFor(result)) return results;
       }
       await this.stop.letEventsRun();
     }
@@ -100,8 +100,9 @@ export class Transformer extends Session {
   private async writeAndCommit(results: Result[], signal: AbortSignal): Promise<void> {
     for (const [index, result] of results.entries()) {
       if (!result.error) continue;
-      if (result.isDeadLetter || !this.deadLetterTopic) return this.goBack(result, results.slice(0, index));
-      result.output = await this.deadLetter(this.deadLetterTopic, result.error, signal);
+      const topic = this.deadLetterTopicFor(result);
+      if (!topic) return this.goBack(result, results.slice(0, index));
+      result.output = await this.deadLetter(topic, result.error, signal);
       result.error = undefined;
       result.isDeadLetter = true;
     }
@@ -122,6 +123,13 @@ export class Transformer extends Session {
       refused.error = new RecordError(refused.place, error);
       return this.writeAndCommit(results, signal);
     }
+  }
+
+  /** Returns nothing if the failure of this record must end the call. */
+  private deadLetterTopicFor(result: Result): string | undefined {
+    // A pattern can match the dead letter topic. Its records would then be copied to it without end.
+    const isDeadLetter = result.isDeadLetter || result.place.topic === this.deadLetterTopic;
+    return isDeadLetter ? undefined : this.deadLetterTopic;
   }
 
   private goBack(failure: Result, before: Result[]): void {

@@ -126,6 +126,15 @@ export interface ProduceOptions extends WriteFormats {
   signal?: AbortSignal;
 }
 
+/** The topics whose whole name matches a regular expression, including those that are created later. */
+export interface TopicPattern {
+  /** For example `orders-.*`. The node evaluates it, so it cannot have lookarounds or backreferences. */
+  pattern: string;
+}
+
+/** The topics that a member of a consumer group reads. */
+export type Subscription = string | string[] | TopicPattern;
+
 export interface ConsumeOptions extends ReadOptions {
   group: string;
   /** By default `HOST-PID-RANDOM`. With a stable id, a program that has crashed gets its partitions back at once. */

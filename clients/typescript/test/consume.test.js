@@ -17,3 +17,8 @@ test("a consumer continues after a commit for a deleted topic", async (t) => {
   await spy.client.consume(topic, handle, { group: topic, auto_offset_reset: "earliest" });
   assert.deepEqual(values, [7]);
 });
+
+test("a RegExp is refused with advice", async (t) => {
+  const consuming = new Spy(t).client.consume(/orders-/, () => {}, { group: "billing" });
+  await assert.rejects(consuming, { name: "TypeError", message: /pattern: "orders-/ });
+});

@@ -9,6 +9,7 @@ These options are for the driver:
     during       makes `produce` write numbers in four lanes while this file exists. A fifth one is refused
     impatient    a record that `produce` writes meanwhile without retries, and in a cancelled call (not `sync`)
     own_handler  handles SIGTERM by printing a line, and SIGUSR2 by `stop`
+    pattern      what `consume` and `transform` read, instead of NAME
     stay         the program goes on after the call"""
 
 import asyncio
@@ -36,6 +37,7 @@ from sluice_client import (
     RecordError,
     Reject,
     SluiceError,
+    TopicPattern,
     fake_message,
 )
 
@@ -44,6 +46,7 @@ options = json.loads(sys.argv[5], object_hook=lambda value: bytes(value["bytes"]
 records, times, during = options.pop("records", None), options.pop("times", 1), options.pop("during", None)
 own_handler, stay = options.pop("own_handler", False), options.pop("stay", False)
 impatient = options.pop("impatient", None)
+topics = TopicPattern(options.pop("pattern")) if "pattern" in options else name
 TICK = 0.1
 
 
@@ -132,7 +135,7 @@ def run() -> None:
         case "generator":
             client.consume(name, lambda record: (yield record), **options)
         case "consume":
-            client.consume(name, handle, **options)
+            client.consume(topics, handle, **options)
         case "records" | "stream":
             for record in client.records(name, **options) if call == "records" else client.stream(name, **options):
                 handle(record)
@@ -142,7 +145,7 @@ def run() -> None:
                 if any("fail" in record.value for record in batch):
                     raise RuntimeError("a bad batch")
         case "transform":
-            client.transform(name, handle, **options)
+            client.transform(topics, handle, **options)
         case "hidden_generator":
             client.work(name, lambda message: (each for each in [message]), **options)
         case "work":
@@ -190,7 +193,7 @@ async def run_async() -> None:
             case "generator":
                 await client.consume(name, lambda record: (yield record), **options)
             case "consume":
-                await client.consume(name, handle, **options)
+                await client.consume(topics, handle, **options)
             case "records" | "stream":
                 async for record in (
                     client.records(name, **options) if call == "records" else client.stream(name, **options)
@@ -202,7 +205,7 @@ async def run_async() -> None:
                     if any("fail" in record.value for record in batch):
                         raise RuntimeError("a bad batch")
             case "transform":
-                await client.transform(name, handle, **options)
+                await client.transform(topics, handle, **options)
             case "hidden_generator":
                 await client.work(name, lambda message: (each for each in [message]), **options)
             case "work":

@@ -16,7 +16,8 @@ import {
 
 const [urls, call, name, text] = process.argv.slice(2);
 const parsed = JSON.parse(text, (_, value) => (value?.bytes ? Uint8Array.from(value.bytes) : value));
-const { records, times = 1, during, impatient, own_handler, stay, ...options } = parsed;
+const { records, times = 1, during, impatient, own_handler, stay, pattern, ...options } = parsed;
+const topics = pattern ? { pattern } : name;
 const TICK_MS = 100;
 
 function show(value: unknown) {
@@ -80,7 +81,7 @@ try {
   } else if (call === "produce") {
     for (let time = 0; time < times; time++) await client.produce(name, records, options).then(show, showFailure);
   }
-  if (call === "consume") await client.consume(name, handle, options);
+  if (call === "consume") await client.consume(topics, handle, options);
   else if (call === "records" || call === "stream")
     for await (const record of client[call](name, options)) await handle(record);
   function* generate(record: unknown) {
@@ -94,7 +95,7 @@ try {
       if (batch.some((record) => record.value.fail)) throw new Error("a bad batch");
     }
   }
-  if (call === "transform") await client.transform(name, handle, options);
+  if (call === "transform") await client.transform(topics, handle, options);
   if (call === "work") await client.work(name, handle, options);
   if (call === "cancel")
     show({ result: await client.cancel(name, name, await client.produce(name, records as NewRecord)) });

@@ -122,6 +122,23 @@ def bad_input(stage):
     stage.expect("output before a refusal", numbers(output(len(good) + 10)), sorted([*good, *range(23, 30)]))
 
 
+def pattern(stage):
+    """The pattern matches both topics of the scenario. Later, one of them is also the dead letter topic."""
+    topic = stage.write(jobs(range(5)))
+    out = stage.write(jobs(range(5, 10)), f"{topic}-out")
+    options = {"pattern": f"{topic}(-out)?", "group": topic, "auto_offset_reset": "earliest"}
+    program = stage.call("consume", topic, **options)
+    program.wait("it has committed both topics", lambda: stage.committed(topic) + stage.committed(out, topic) == 10)
+    program.stop(signal.SIGTERM)
+    stage.expect("records", sorted(numbers(program.lines())), list(range(10)))
+
+    stage.write(jobs([10], fail="raise"))
+    *handled, failure = stage.call("transform", topic, dead_letter_topic=out, **options).finish()
+    stage.expect("topics of the bad record and its copy", [record["topic"] for record in handled], [topic, out])
+    stage.expect("the topic at which the call has ended", failure["failed_at"][0], out)
+    stage.expect("copies", numbers(stage.read(out)).count(10), 1)
+
+
 def silence(stage):
     """With the default timeouts, a session and a message last 30 s. A balancer picks the silent node three times."""
     topic, gate, silent = stage.topic, stage.gate(0), ["silent"] * 3
@@ -431,6 +448,7 @@ ALL = [
     transform,
     bad_input,
     signals,
+    pattern,
     skip,
     batches,
     concurrency,

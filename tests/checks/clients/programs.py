@@ -1,5 +1,6 @@
 """Scenarios for the examples, the loop of the quick start, the generated clients, and a web page."""
 
+import os
 import re
 import select
 import signal
@@ -18,7 +19,11 @@ BAD_JOB = {"key": "bad", "value": "not an object"}
 
 
 def numbers_in(text):
-    return {int(number) for number in re.findall(r"number\W+(\d+)", text)}
+    return set(listed_numbers(text))
+
+
+def listed_numbers(text):
+    return [int(number) for number in re.findall(r"number\W+(\d+)", text)]
 
 
 def library_examples(stage):
@@ -91,9 +96,6 @@ def plain_signals(stage):
         stage.ask("PUT", f"/api/queues/{topic}", {"topics": [topic], "order": "key", "max_deliveries": 2})
         command = ["java", "-XX:TieredStopAtLevel=1", "-cp", stage.folder, "KeyOrderWorker", url, topic, topic]
 
-    def printed(text):
-        return [int(number) for number in re.findall(r"number\W+(\d+)", text)]
-
     log = stage.folder / f"{topic}.log"
     with log.open("w") as errors:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True)
@@ -101,7 +103,7 @@ def plain_signals(stage):
     stage.wait("it has begun", lambda: select.select([process.stdout], [], [], 0)[0])
     process.terminate()
     stage.wait("it has noticed the signal", lambda: "stopping after" in log.read_text())
-    first = printed(process.stdout.read())
+    first = listed_numbers(process.stdout.read())
     stage.expect(f"the exit code after\n{log.read_text()}", process.wait(), 0 if is_go else 143)
     stage.expect("it has stopped early", 0 < len(first) < 60, True)
 
@@ -112,8 +114,56 @@ def plain_signals(stage):
         stage.write([BAD_JOB])
         program.wait("only the bad job is a dead letter", lambda: stage.is_done(topic, 1))
     program.stop(signal.SIGINT, code=0 if is_go else 130)
-    by_key = sorted(first + printed(program.output()), key=lambda number: number % 5)
+    by_key = sorted(first + listed_numbers(program.output()), key=lambda number: number % 5)
     stage.expect("records of both runs", by_key, sorted(range(len(jobs)), key=lambda number: number % 5))
+
+
+def script_consumer(stage):
+    """It has no timer, and its work is slow because what it prints is read slowly."""
+    topic = stage.write([{"value": {"number": number, "padding": "x" * 2_000}} for number in range(300)])
+    proxy = stage.proxy({"consume": ["lose"], "commit": ["busy"]})
+    script = EXAMPLES / {"php": "php/consumer.php", "ruby": "ruby/consumer.rb"}[stage.library]
+    command = [stage.library, script, proxy.url, topic, topic, topic]
+    env = {"SLUICE_API_KEY": "secret"}
+
+    process = subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env=os.environ | env
+    )
+    stage.cleanup.callback(process.kill)
+    lines = []
+
+    def read_a_line():
+        lines.append(process.stdout.readline())
+        # One commit is refused, and the others are 5 s apart.
+        return stage.committed(topic) > 0 and proxy.counts["commit"] >= 8
+
+    stage.wait("it has worked for longer than a session lasts", read_a_line)
+    process.terminate()
+    first = listed_numbers("".join(lines) + process.stdout.read())
+    stage.expect("the exit code", process.wait(), 0)
+    stage.expect("it has stopped early", len(first) < 300, True)
+    stage.expect("it has deleted its session", proxy.counts["DELETE"] > 0, True)
+
+    program = stage.start(command, env)
+    program.wait("it has committed everything", lambda: stage.committed(topic) == 300)
+    stage.expect("records of both runs", sorted(first + listed_numbers(program.output())), list(range(300)))
+
+    stage.kill_nodes()
+    stage.ask("DELETE", f"/api/consumers/{topic}")
+    program.wait_for("subscribing again")
+    not_json = {"value": "/w==", "value_encoding": "base64", "partition": 0}
+    stage.write([{"value": {"number": 300}, "partition": 0}, not_json])
+    offset = max(record["offset"] for record in stage.read(topic) if record["partition"] == 0)
+    exit_code = 255 if stage.library == "php" else 1
+    program.finish(exit_code)
+    stage.expect("the last record", listed_numbers(program.output())[-1], 300)
+    stage.expect(
+        "the failure", proxy.last_query["DELETE"], f"failed_topic={topic}&failed_partition=0&failed_offset={offset}"
+    )
+    again = stage.start(command, env)
+    again.finish(exit_code)
+    stage.expect("records that come again", listed_numbers(again.output()), [])
+    stage.expect("credentials", proxy.tokens, {"Bearer secret"})
 
 
 def plain_producer_and_worker(stage):
@@ -166,6 +216,7 @@ def web_page(stage):
 ALL = [
     (scenario, name)
     for scenario, names in [
+        (script_consumer, ["php", "ruby"]),
         (library_examples, ["python", "node"]),
         (testing_example, ["python", "node"]),
         (plain_consumer, ["go", "curl", "quick-start"]),

@@ -74,7 +74,7 @@ soak-contract: ## as contract, and try the limits of every field
 librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faults, and its own tests; a seed in ARGS (Debian: libzstd-dev zlib1g-dev)
 	tests/checks/check-librdkafka $(ARGS)
 
-# Test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium php-cli ruby).
+# Test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium php-cli ruby ruby-typhoeus).
 clients: $(TOOLS)/clients ### test the client libraries and the examples
 	$(TOOLS)/clients/bin/python tests/checks/check-clients $(ARGS)
 	$(if $(findstring --only,$(ARGS)),,tests/checks/check-typescript $(ARGS))

@@ -314,7 +314,7 @@ pub struct ApiConsumerId(pub ConsumerId);
 #[derive(Clone, Serialize, Deserialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 #[schema(as = GroupId, value_type = String, example = "demo", min_length = 1, max_length = 249)]
-#[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$")]
+#[schema(pattern = "^[^\\x00-\\x1f\\x7f]+$")]
 pub struct ApiGroupId(pub GroupId);
 
 impl ApiGroupId {
@@ -341,7 +341,7 @@ impl ApiTopicName {
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 #[schema(value_type = String, min_length = 1, max_length = 512)]
-#[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$")]
+#[schema(pattern = "^[^\\x00-\\x1f\\x7f]+$")]
 pub struct SchemaName(pub SchemaRef);
 
 impl SchemaName {

@@ -315,7 +315,8 @@ async fn admit_caller(
     };
     let credentials = HttpCredentials {
         http: &*http,
-        ticket: ticket.as_deref(),
+        // Generated clients send the parameter without a value, beside their token.
+        ticket: ticket.as_deref().filter(|ticket| !ticket.is_empty()),
         certificate,
     };
     let accepts_signature = route.access == RouteAccess::PrincipalsOrSignature;

@@ -1,5 +1,7 @@
 """Scenarios for the examples, the loop of the quick start, the generated clients, and a web page."""
 
+import hashlib
+import json
 import os
 import re
 import select
@@ -16,6 +18,18 @@ EXAMPLES = ROOT / "examples"
 # More than a pipe holds.
 ORDERS = [{"value": {"number": number, "padding": "x" * 300}} for number in range(600)]
 BAD_JOB = {"key": "bad", "value": "not an object"}
+API_KEY = "key-of-the-generated-client"
+ACCESS_RULES = f"""
+[principal.generated]
+keys = ["sha256:{hashlib.sha256(API_KEY.encode()).hexdigest()}"]
+roles = ["everything"]
+
+[role.everything]
+read = ["*"]
+write = ["*"]
+groups = ["*"]
+manage_queues = ["*"]
+"""
 
 
 def numbers_in(text):
@@ -191,6 +205,20 @@ def generated_client(stage):
     stage.start([*command, stage.nodes[0].url, stage.topic]).finish()
 
 
+def generated_ruby(stage):
+    """The document depends on whether its node has access rules. With either, the client must send its token."""
+    stage.kill_nodes()  # The generator would take the CPU from the slow work of other scenarios.
+    source = stage.node_with_rules if stage.library == "with-rules" else stage.nodes[0]
+    document = stage.folder / f"{stage.topic}.json"
+    document.write_text(json.dumps(live.call("GET", f"{source.url}/openapi.json")))
+    client = stage.folder / stage.topic
+    options = ["--generator-name", "ruby", "--input-spec", document, "--output", client]
+    options += ["--global-property", "apiTests=false,modelTests=false,apiDocs=false,modelDocs=false"]
+    stage.start(["openapi-generator-cli", "generate", *options], {"JAVA_OPTS": "-XX:TieredStopAtLevel=1"}).finish()
+    script = ROOT / "tests/checks/clients/generated.rb"
+    stage.start(["ruby", "-I", client / "lib", script, stage.node_with_rules.url, stage.topic, API_KEY]).finish()
+
+
 def web_page(stage):
     """The TypeScript library in Chromium, from another origin."""
     stage.kill_nodes()  # Chromium would take the CPU from the slow work of other scenarios.
@@ -223,6 +251,7 @@ ALL = [
         (plain_signals, ["go", "java"]),
         (plain_producer_and_worker, ["go", "curl"]),
         (generated_client, ["python", "typescript", "go"]),
+        (generated_ruby, ["with-rules", "without-rules"]),
         (web_page, ["typescript"]),
     ]
     for name in names

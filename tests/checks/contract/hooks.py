@@ -4,6 +4,7 @@ tests/checks/check-contract, which reads the notes about each response from the 
 import itertools
 import json
 import os
+import re
 import time
 import uuid
 
@@ -264,12 +265,15 @@ def excuse(failure, case, response):
             return f"{code}: pointers and split=array need JSON"
         if code in REFUSALS:
             return f"{code}: {REFUSALS[code]}"
+        errors = errors_of(response)
+        if errors and has_c1_control(response.request):
+            errors = [error for error in errors if "control characters" not in error["message"]]
+            if not errors:
+                return f"{code}: a portable pattern cannot exclude the control characters above ASCII"
         fields = {
-            error["field"].partition("[")[0]
-            for error in errors_of(response)
-            if not error["message"].startswith("must be base64")
+            error["field"].partition("[")[0] for error in errors if not error["message"].startswith("must be base64")
         }
-        if errors_of(response) and not fields:
+        if errors and not fields:
             return f"{code}: other members say which headers are base64"
         if fields == {"body"} and case.path.endswith("/ingest"):
             return f"{code}: split=array needs an array"
@@ -278,6 +282,11 @@ def excuse(failure, case, response):
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None
+
+
+def has_c1_control(request):
+    """Whether its URL or its JSON has one of the characters U+0080 to U+009F."""
+    return bool(re.search(r"%C2%[89]|\\u00[89]", f"{request.url} {request.body}"))
 
 
 def code_of(response):

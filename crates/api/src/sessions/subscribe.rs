@@ -134,7 +134,7 @@ struct ClientId(String);
 inline_schema!(
     ClientId = json!({
         "type": "string", "minLength": 1, "maxLength": MAX_CLIENT_ID_LENGTH,
-        "pattern": "^[^\\x00-\\x1f\\x7f-\\x9f]+$",
+        "pattern": "^[^\\x00-\\x1f\\x7f]+$",
     })
 );
 

@@ -61,6 +61,7 @@ pub fn create_document(
         PortKind::Admin => <AdminApi as utoipa::OpenApi>::openapi(),
     };
     document.info.version = env!("CARGO_PKG_VERSION").to_owned();
+    document.security = Some(optional_credential());
     let mut schemas = Schemas::default();
     // utoipa does not collect the schemas of path parameters.
     schemas.add::<ApiTopicName>();
@@ -172,38 +173,43 @@ fn common_headers() -> [Parameter; 3] {
     ]
 }
 
-const SCHEMES: [&str; 3] = ["bearer", "apiKey", "basic"];
+/// The only scheme for keys and tokens, although a node accepts them in other headers too. The Ruby
+/// client of openapi-generator sends every scheme of an operation, even those without a value, so
+/// an empty `Basic` would replace its token.
+const BEARER: &str = "bearer";
 const TICKET: &str = "ticket";
 
-/// Adds the HTTP authentication schemes to the OpenAPI document, so that the page at `/docs` can
-/// send a credential.
+/// Adds the HTTP authentication schemes to the OpenAPI document, so that generated clients and the
+/// page at `/docs` can send a credential.
 fn add_schemes(components: &mut Components) {
-    let http = |scheme, description| {
-        let builder = HttpBuilder::new().scheme(scheme);
-        SecurityScheme::Http(builder.description(Some(description)).build())
-    };
-    let header = ApiKeyValue::with_description("X-API-Key", "An API key");
-    let schemes = [
-        http(HttpAuthScheme::Bearer, "An API key, or a token"),
-        SecurityScheme::ApiKey(ApiKey::Header(header)),
-        http(
-            HttpAuthScheme::Basic,
-            "An API key as the password, with any user name",
-        ),
-    ];
-    components.add_security_schemes_from_iter(SCHEMES.into_iter().zip(schemes));
+    let description = "An API key, or a token. A node also accepts it in the header `X-API-Key`, \
+        or as the password of Basic authentication";
+    let bearer = HttpBuilder::new()
+        .scheme(HttpAuthScheme::Bearer)
+        .description(Some(description));
+    components.add_security_scheme(BEARER, SecurityScheme::Http(bearer.build()));
     let ticket =
         ApiKeyValue::with_description(TICKET, "A ticket from POST /api/tickets, for streams");
     components.add_security_scheme(TICKET, SecurityScheme::ApiKey(ApiKey::Query(ticket)));
 }
 
-/// Marks the OpenAPI operation of a route as needing a credential, in any of the schemes, unless
-/// the route is public.
+fn requirement(scheme: &str) -> SecurityRequirement {
+    SecurityRequirement::new(scheme, Vec::<String>::new())
+}
+
+/// Returns the default of all operations: a credential can be sent, but need not be. Without it, a
+/// client that is generated from a node without access rules would never send its token.
+fn optional_credential() -> Vec<SecurityRequirement> {
+    vec![SecurityRequirement::default(), requirement(BEARER)]
+}
+
+/// Marks the OpenAPI operation of a route as needing a credential, unless the route is public.
 fn require_credential(operation: &mut Operation, route: &Route) {
     if route.access != RouteAccess::Public {
-        let any = SCHEMES.map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));
-        let ticket = (route.access == RouteAccess::PrincipalsOrTicket)
-            .then(|| SecurityRequirement::new(TICKET, Vec::<String>::new()));
-        operation.security = Some(any.into_iter().chain(ticket).collect());
+        let mut alternatives = vec![requirement(BEARER)];
+        if route.access == RouteAccess::PrincipalsOrTicket {
+            alternatives.push(requirement(TICKET));
+        }
+        operation.security = Some(alternatives);
     }
 }

@@ -4,7 +4,7 @@
 //! - A field with a default is not required, and can be `null`.
 //! - In a description, `{min}`, `{max}` and `{default}` stand for those values of the schema.
 //!
-//! Three things are written for the sake of client generators:
+//! Four things are written for the sake of client generators:
 //!
 //! - The schema of a response is named `…Result`. `oapi-codegen` takes the name of each operation plus
 //!   `Response` for a type of its own.
@@ -12,6 +12,8 @@
 //!   default of a type where the field has another one.
 //! - Rules between fields stand under `if`. Generators ignore this keyword, but take `anyOf`, `oneOf`
 //!   and `allOf` for the type and drop its `properties`.
+//! - A `pattern` names only ASCII characters, even where the node also refuses the control characters
+//!   U+0080 to U+009F. Generators copy it into their language, and no escape for these works in all.
 
 use std::collections::BTreeMap;
 

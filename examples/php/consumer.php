@@ -119,10 +119,18 @@ final class Consumer
 
     private function commitProcessed(): void
     {
-        if ($this->processed) {
-            // json_encode would write an array with the key 0 as a list.
-            $upTo = (object) array_map(fn (array $offsets) => (object) $offsets, $this->processed);
+        if (!$this->processed) {
+            return;
+        }
+        // json_encode would write an array with the key 0 as a list.
+        $upTo = (object) array_map(fn (array $offsets) => (object) $offsets, $this->processed);
+        try {
             $this->call('POST', "$this->id/commit", ['cursor' => $this->cursor, 'up_to' => $upTo]);
+        } catch (SluiceError $error) {
+            // After a rebalance, another member reads these records again.
+            if ($error->errorCode !== 'partition_not_assigned') {
+                throw $error;
+            }
         }
     }
 

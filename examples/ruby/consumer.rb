@@ -119,6 +119,9 @@ class Consumer
 
   def commit_processed
     call("POST", "#{@id}/commit", { cursor: @cursor, up_to: @processed }) unless @processed.empty?
+  rescue SluiceError => error
+    # After a rebalance, another member reads these records again.
+    raise unless error.code == "partition_not_assigned"
   end
 
   # Commits, and deletes the session, so that the other members get its partitions at once.

@@ -135,7 +135,7 @@ def plain_signals(stage):
 def script_consumer(stage):
     """It has no timer, and its work is slow because what it prints is read slowly."""
     topic = stage.write([{"value": {"number": number, "padding": "x" * 2_000}} for number in range(300)])
-    proxy = stage.proxy({"consume": ["lose"], "commit": ["busy"]})
+    proxy = stage.proxy({"consume": ["lose"], "commit": ["busy", "moved"]})
     script = EXAMPLES / {"php": "php/consumer.php", "ruby": "ruby/consumer.rb"}[stage.library]
     command = [stage.library, script, proxy.url, topic, topic, topic]
     env = {"SLUICE_API_KEY": "secret"}
@@ -148,7 +148,7 @@ def script_consumer(stage):
 
     def read_a_line():
         lines.append(process.stdout.readline())
-        # One commit is refused, and the others are 5 s apart.
+        # One commit is a retry, and the others are 5 s apart.
         return stage.committed(topic) > 0 and proxy.counts["commit"] >= 8
 
     stage.wait("it has worked for longer than a session lasts", read_a_line)

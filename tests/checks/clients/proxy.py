@@ -23,6 +23,7 @@ class Proxy(http.server.ThreadingHTTPServer):
     stall  the same after the client has got the first part of the response
     busy   429 with Retry-After
     refuse 422
+    moved  409, as for a commit after a rebalance
     half   only every second record is written; the others get `kafka_timeout`
     pass   none"""
 
@@ -63,6 +64,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.reply(429, {"type": "urn:sluice:error:rate_limited", "code": "rate_limited"})
         if fault == "refuse":
             return self.reply(422, {"type": "urn:sluice:error:schema_not_found", "code": "schema_not_found"})
+        if fault == "moved":
+            code = "partition_not_assigned"
+            return self.reply(409, {"type": f"urn:sluice:error:{code}", "code": code})
         if fault == "half":
             records = json.loads(body)["records"]
             response = self.forward(json.dumps({"records": records[::2]}))

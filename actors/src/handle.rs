@@ -316,9 +316,12 @@ impl SessionHandle {
     /// deadline.
     pub async fn abandon(&self, deadline: Deadline) -> bool {
         let (reply, done) = oneshot::channel();
-        self.0
-            .actor
-            .do_send(SessionRequest::Abandon(deadline, reply));
+        let op = EndOp {
+            step: EndStep::Leave(GroupMembershipOperation::RemainInGroup),
+            deadline,
+            reply,
+        };
+        self.0.actor.do_send(SessionRequest::Abandon(op));
         matches!(timeout_at(deadline.instant(), done).await, Ok(Ok(true)))
     }
 

@@ -120,15 +120,9 @@ impl Sessions {
     fn start_actor(&self, request: OpenRequest, admission: Admission) -> SessionHandle {
         let end_reason = Arc::new(OnceLock::new());
         let claim = request.claim.clone();
-        let guard = EndGuard {
-            event: Some(SessionEnd {
-                claim: claim.clone(),
-                reason: EndReason::Fenced,
-            }),
-            end_reason: end_reason.clone(),
-            events: self.0.events.clone(),
-            on_end: Some(self.on_end(claim.clone())),
-        };
+        let events = self.0.events.clone();
+        let on_end = self.on_end(claim.clone());
+        let guard = EndGuard::new(claim.clone(), end_reason.clone(), events, on_end);
         let spec = request.spec.clone();
         let env = self.0.env.clone();
         let index = self.0.next_arbiter.fetch_add(1, Ordering::Relaxed) as usize;
@@ -228,7 +222,7 @@ impl Sessions {
         ended.into_iter().filter(|ended| !ended).count()
     }
 
-    /// Stops all sessions: responses their polls, makes the final auto-commits, leaves their groups
+    /// Stops all sessions: responds to their polls, makes the final auto-commits, leaves their groups
     /// or remains in them as requested, and closes their Kafka consumers. After that, no session
     /// can be opened. Returns how many Kafka consumers were not closed before the deadline.
     pub async fn shutdown(

@@ -1,14 +1,12 @@
-//! The messages that the node sends to a session, their replies, and how the actor handles them.
+//! The messages that the node sends to a session, and their replies.
 
-use actix::{Context, Handler, Message};
 use sluice_kafka::member::QueuedRequest;
 use sluice_runtime::Deadline;
 use sluice_types::Handover;
 use tokio::sync::oneshot;
 
-use super::actor::SessionActor;
-use super::ending::EndOp;
-use super::ops::ClientOp;
+use super::operations::ClientOp;
+use super::operations::ending::EndOp;
 use crate::{
     Assignment, PollRequest, PollResponse, ReadySession, ResumeFrom, SessionError, SessionSnapshot,
 };
@@ -26,16 +24,12 @@ pub(crate) enum SessionRequest {
     HandOver(SessionReply<Option<Handover>>),
     /// Ends the session at once, because the node may no longer run it. The member stays in the
     /// group.
-    Abandon(Deadline, oneshot::Sender<bool>),
+    Abandon(EndOp),
     /// Serves requests again, because the session is not moved.
     Resume,
     Renew,
     #[cfg(feature = "test-util")]
     Panic(SessionReply<()>),
-}
-
-impl Message for SessionRequest {
-    type Result = ();
 }
 
 impl SessionRequest {
@@ -44,9 +38,18 @@ impl SessionRequest {
         matches!(self, Self::End(_) | Self::Abandon(..))
     }
 
+    /// Returns whether the request shows that the session's client is alive.
+    pub(super) fn renews_session(&self) -> bool {
+        match self {
+            Self::WaitUntilReady(..) | Self::Poll(..) | Self::Renew => true,
+            Self::Op(op) => op.renews_session(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the client no longer waits for the response, so that the request must change
     /// nothing.
-    fn is_client_gone(&self) -> bool {
+    pub(super) fn is_client_gone(&self) -> bool {
         match self {
             Self::WaitUntilReady(_, reply) => reply.is_closed(),
             Self::Poll(_, reply) => reply.is_closed(),
@@ -79,17 +82,16 @@ impl SessionRequest {
     /// Refuses the request, with this error if the request's reply can carry an error.
     pub(crate) fn refuse(self, error: SessionError) {
         match self {
-            Self::WaitUntilReady(_, reply) => drop(reply.send(Err(error))),
-            Self::Assignment(reply) => drop(reply.send(Err(error))),
-            Self::Poll(_, reply) => drop(reply.send(Err(error))),
+            Self::WaitUntilReady(_, reply) => reply.refuse(error),
+            Self::Assignment(reply) => reply.refuse(error),
+            Self::Poll(_, reply) => reply.refuse(error),
             Self::Op(op) => op.refuse(error),
-            Self::End(op) => op.refuse(),
-            Self::HandOver(reply) => drop(reply.send(Err(error))),
-            Self::Abandon(_, reply) => drop(reply.send(false)),
+            Self::End(op) | Self::Abandon(op) => op.refuse(),
+            Self::HandOver(reply) => reply.refuse(error),
             Self::Resume | Self::Renew => {}
-            Self::Snapshot(reply) => drop(reply.send(Err(error))),
+            Self::Snapshot(reply) => reply.refuse(error),
             #[cfg(feature = "test-util")]
-            Self::Panic(reply) => drop(reply.send(Err(error))),
+            Self::Panic(reply) => reply.refuse(error),
         }
     }
 }
@@ -110,15 +112,15 @@ impl<T> SessionReply<T> {
         (Self { deadline, sender }, response)
     }
 
-    /// Sends the response, or returns it as the error if the caller no longer waits.
-    pub(crate) fn send(
-        mut self,
-        response: Result<T, SessionError>,
-    ) -> Result<(), Result<T, SessionError>> {
-        match self.sender.take() {
-            Some(sender) => sender.send(response),
-            None => Err(response),
+    /// Sends the response, or drops it if the caller no longer waits.
+    pub(crate) fn send(mut self, response: Result<T, SessionError>) {
+        if let Some(sender) = self.sender.take() {
+            let _ = sender.send(response);
         }
+    }
+
+    pub(crate) fn refuse(self, error: impl Into<SessionError>) {
+        self.send(Err(error.into()));
     }
 
     /// Returns whether the caller no longer waits.
@@ -133,75 +135,6 @@ impl<T> Drop for SessionReply<T> {
             && let Some(sender) = self.sender.take()
         {
             let _ = sender.send(Err(SessionError::SessionFailed));
-        }
-    }
-}
-
-impl Handler<SessionRequest> for SessionActor {
-    type Result = ();
-
-    fn handle(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
-        // The client may already have sent a newer request, for example subscribed again. If it is
-        // reading, its positions must not change.
-        if request.is_client_gone() {
-            return;
-        }
-        if !request.ends_session() && !self.check_lease(ctx) {
-            return request.refuse(SessionError::NotOnThisNode);
-        }
-        if let Some(error) = self.phase.refusal_of(&request) {
-            return request.refuse(error);
-        }
-        self.apply_delivery(ctx);
-        match request {
-            SessionRequest::WaitUntilReady(resume_from, reply) => {
-                self.idle_timer.reset();
-                // Where partitions start, and which ones they are, is known only to Kafka.
-                let needs_broker =
-                    !matches!(resume_from, ResumeFrom::Position) || !self.is_running();
-                if needs_broker && let Err(error) = self.env.kafka.accounts.breaker().check() {
-                    return drop(reply.send(Err(error.into())));
-                }
-                match resume_from {
-                    ResumeFrom::Position => {}
-                    ResumeFrom::Committed => {
-                        self.report_uncommitted();
-                        self.begin_rewind(None, ctx);
-                    }
-                    ResumeFrom::Cursor(cursor) => self.begin_rewind(Some(cursor), ctx),
-                }
-                self.wait_until_ready(reply);
-                self.set_deadline_timer(ctx);
-            }
-            SessionRequest::Poll(poll, reply) => {
-                self.idle_timer.reset();
-                self.start_poll(poll, reply, ctx);
-            }
-            SessionRequest::Op(op) => {
-                if op.renews_session() {
-                    self.idle_timer.reset();
-                }
-                // Positions must move past offsets without records (transaction markers).
-                self.poll_kafka(ctx);
-                self.enqueue_client_op(op, ctx);
-            }
-            SessionRequest::End(op) => {
-                self.stop_serving();
-                self.enqueue_end_op(op, ctx);
-            }
-            SessionRequest::Assignment(reply) => {
-                let _ = reply.send(Ok(self.assignment()));
-            }
-            SessionRequest::HandOver(reply) => self.begin_handover(reply, ctx),
-            SessionRequest::Abandon(deadline, reply) => self.abandon(deadline, reply, ctx),
-            SessionRequest::Renew => self.idle_timer.reset(),
-            SessionRequest::Resume => self.cancel_handover(ctx),
-            SessionRequest::Snapshot(reply) => self.snapshot(reply, ctx),
-            #[cfg(feature = "test-util")]
-            SessionRequest::Panic(reply) => {
-                let _pending = reply;
-                panic!("panic requested by a test")
-            }
         }
     }
 }

@@ -1,50 +1,57 @@
 //! A session is an actor that runs one Kafka consumer for an HTTP client.
+//! `docs/internals/sessions.md` explains the design.
 //!
 //! ```text
-//!   mailbox.rs ──► actor.rs ◄── timers.rs          phase.rs: which requests may wait
-//!                   │    │
-//!                   │    └──► ops.rs: one op at a time, on the group member of `sluice_kafka`
-//!                   ▼           rebalance.rs, manual_assignment.rs, commit.rs, seek.rs,
-//!   poll.rs, poll_queue.rs      transaction.rs, handover.rs, ending.rs
-//!   schemas.rs; conversion.rs: large records, on the pool
-//!                   ▼
-//!   response.rs: the body in chunks, written by the poll's `ResponseWriter`
-//!                   ▼
-//!   delivery.rs: whether the client has received it, and how fast
+//!   requests (mailbox)     Kafka's events     timers     results of background work
+//!            └──────────────────┴───────┬───────┴─────────────────┘
+//!                                     actor
+//!        ┌──────────────┬───────────────┼────────────────┬─────────────────┐
+//!     requests       records        operations         checks          operators
+//!     phase          prefetch       one at a time:     timers          reporter
+//!     polls          filler         assignment,        access_check
+//!     readiness      schemas        commit, seek,      partition_check
+//!                    conversions    handover, …        lease
+//!                    response
+//!                    deliveries
 //! ```
 //!
-//! Everything that reads or writes the group's offsets or the assignment is an *op*. Ops run one
-//! after another, rebalances before client requests. Polls wait in `poll_queue.rs`, and run at
-//! the same time as ops.
+//! Only `actor` knows actix. Every other module is a part that takes an event and returns what
+//! should happen, or a future with a plain result. The actor connects the parts.
 
+mod access_check;
 mod actor;
-mod commit;
-mod conversion;
-mod delivery;
-mod ending;
-mod handover;
+mod conversions;
+mod deliveries;
+mod end_guard;
+mod filler;
+mod lease;
 mod mailbox;
-mod manual_assignment;
-mod ops;
+mod operations;
+mod partition_check;
 mod phase;
-mod poll;
-mod poll_queue;
-mod rebalance;
+mod polls;
+mod prefetch;
+mod readiness;
+mod reporter;
 mod response;
 mod schemas;
-mod seek;
+mod setup;
 mod timers;
-mod transaction;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use actor::{Environment, SessionActor};
-pub(crate) use commit::ClientCommit;
-pub use delivery::DeliveryAck;
-pub use ending::GroupMembershipOperation;
-pub(crate) use ending::{EndGuard, EndOp, EndStep, FinishReason, OnEnd};
+pub(crate) use actor::SessionActor;
+pub use deliveries::DeliveryAck;
+pub(crate) use end_guard::{EndGuard, OnEnd};
 pub(crate) use mailbox::{SessionReply, SessionRequest};
-pub(crate) use ops::ClientOp;
+pub(crate) use operations::ClientOp;
+pub(crate) use operations::commit::ClientCommit;
+pub use operations::ending::GroupMembershipOperation;
+pub(crate) use operations::ending::{EndOp, EndStep, FinishReason};
 pub(crate) use response::ChunkPool;
 pub use response::{ResponseSummary, ResponseWriter};
+pub(crate) use setup::Environment;
+
+/// The session's partitions, its positions in them, and its Kafka consumer.
+type Member = sluice_kafka::member::GroupMember<operations::SessionOp>;

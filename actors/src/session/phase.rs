@@ -21,19 +21,20 @@
 //! ```
 //!
 //! Each phase owns the requests that can wait in it, and refuses them when it ends. Polls are not
-//! among them: they wait in `poll_queue.rs`, because the current one is answered when a move or the
+//! among them: they wait in `polls/`, because the current one is answered when a move or the
 //! end begins.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use sluice_kafka::Error;
-use sluice_kafka::member::RequestQueue;
+use sluice_kafka::member::{QueuedRequest, RequestQueue};
 use tokio::time::Instant;
 
-use super::ending::EndOp;
-use super::handover::QueuedHandover;
 use super::mailbox::{SessionReply, SessionRequest};
-use super::ops::ClientOp;
+use super::operations::ClientOp;
+use super::operations::ending::EndOp;
+use super::operations::handover::QueuedHandover;
 use crate::{ReadySession, SessionError};
 
 /// Whether a session serves its client, moves to another node, or ends.
@@ -59,10 +60,18 @@ pub(super) struct ServingPhase {
 /// The state of a session that is being ended.
 pub(super) struct EndingPhase {
     /// When the session began to end.
-    pub(super) since: Instant,
-    /// Whether the session ends because its client has sent no request for too long.
-    pub(super) is_expired: bool,
-    pub(super) ops: VecDeque<EndOp>,
+    since: Instant,
+    cause: EndCause,
+    ops: VecDeque<EndOp>,
+}
+
+/// Why a session has begun to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EndCause {
+    /// The node has asked for it.
+    Requested,
+    /// Its client has sent no request for too long.
+    Expired,
 }
 
 impl Default for SessionPhase {
@@ -96,6 +105,17 @@ impl SessionPhase {
         }
     }
 
+    pub(super) fn has_queued_handover(&self) -> bool {
+        matches!(self, Self::Moving { queued: Some(_) })
+    }
+
+    /// Refuses a handover that has waited too long for another op.
+    pub(super) fn refuse_late_handover(&mut self) {
+        if let Some(handover) = self.take_handover_if(QueuedHandover::is_wait_over) {
+            handover.refuse(Error::KafkaTimeout.into());
+        }
+    }
+
     /// Serves the client again, unless the session ends.
     pub(super) fn cancel_move(&mut self) {
         if let Self::Moving { .. } = self {
@@ -105,12 +125,12 @@ impl SessionPhase {
     }
 
     /// Begins to end the session, if it does not end already.
-    pub(super) fn end(&mut self, is_expired: bool) {
+    pub(super) fn end(&mut self, cause: EndCause) {
         if !self.is_ending() {
             self.refuse_waiting(&SessionError::NotOnThisNode);
             *self = Self::Ending(EndingPhase {
                 since: Instant::now(),
-                is_expired,
+                cause,
                 ops: VecDeque::new(),
             });
         }
@@ -118,10 +138,45 @@ impl SessionPhase {
 
     /// Queues an op that ends the session, and begins to end it.
     pub(super) fn push_end_op(&mut self, op: EndOp) {
-        self.end(false);
+        self.end(EndCause::Requested);
         if let Self::Ending(ending) = self {
             ending.ops.push_back(op);
         }
+    }
+
+    /// Takes the first op that ends the session and `can_start`, with the cause of the end.
+    pub(super) fn take_end_op(
+        &mut self,
+        can_start: impl Fn(&EndOp) -> bool,
+    ) -> Option<(EndOp, EndCause)> {
+        let Self::Ending(ending) = self else {
+            return None;
+        };
+        let index = ending.ops.iter().position(can_start)?;
+        Some((ending.ops.remove(index)?, ending.cause))
+    }
+
+    /// Returns whether the session ends at the node's request, which came less than `time` ago.
+    pub(super) fn was_asked_to_end_within(&self, time: Duration) -> bool {
+        let Self::Ending(ending) = self else {
+            return false;
+        };
+        ending.cause == EndCause::Requested && ending.since.elapsed() < time
+    }
+
+    /// Returns whether a request of the client waits.
+    pub(super) fn has_client_request(&self) -> bool {
+        self.serving().is_ok_and(|serving| {
+            !serving.ready_waiters.is_empty() || serving.ops.iter().any(|op| !op.is_auto_commit())
+        })
+    }
+
+    /// Returns the earliest deadline of the client's waiting requests.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let serving = self.serving().ok()?;
+        let waiters = serving.ready_waiters.iter();
+        let of_waiters = waiters.map(|waiter| waiter.deadline.instant());
+        of_waiters.chain(serving.ops.next_deadline()).min()
     }
 
     /// Refuses all requests that wait in this phase.
@@ -132,7 +187,7 @@ impl SessionPhase {
                     op.refuse(error.clone());
                 }
                 for waiter in serving.ready_waiters.drain(..) {
-                    let _ = waiter.send(Err(error.clone()));
+                    waiter.refuse(error.clone());
                 }
             }
             Self::Moving { queued } => {
@@ -176,21 +231,22 @@ impl SessionPhase {
         let is_moving = matches!(self, Self::Moving { .. });
         let is_accepted =
             request.ends_session() || (is_moving && !request.is_refused_while_moving());
-        self.serving().err().filter(|_| !is_accepted)
+        if is_accepted {
+            return None;
+        }
+        self.serving().err()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use sluice_runtime::Deadline;
     use sluice_types::Handover;
     use tokio::sync::oneshot;
 
     use super::*;
     use crate::Positions;
-    use crate::session::ending::{EndStep, FinishReason};
+    use crate::session::operations::ending::{EndStep, FinishReason};
 
     type Response<T> = oneshot::Receiver<Result<T, SessionError>>;
 
@@ -251,14 +307,14 @@ mod tests {
     #[test]
     fn an_end_refuses_what_waited_in_the_phase_before() {
         let (mut phase, mut positions, mut ready) = busy_phase();
-        phase.end(false);
+        phase.end(EndCause::Requested);
         assert_eq!(refusal(&mut positions), Some(SessionError::NotOnThisNode));
         assert_eq!(refusal(&mut ready), Some(SessionError::NotOnThisNode));
 
         let mut phase = SessionPhase::default();
         let (queued, mut response) = handover();
         phase.begin_move(queued);
-        phase.end(false);
+        phase.end(EndCause::Requested);
         assert_eq!(refusal(&mut response), Some(SessionError::NotOnThisNode));
     }
 
@@ -266,20 +322,21 @@ mod tests {
     async fn an_end_is_final_and_keeps_its_ops() {
         let mut phase = SessionPhase::default();
         let began = Instant::now();
-        phase.end(true);
+        phase.end(EndCause::Expired);
         tokio::time::advance(Duration::from_secs(1)).await;
         phase.push_end_op(EndOp {
             step: EndStep::Finish(FinishReason::Deleted),
             deadline: deadline(),
             reply: oneshot::channel().0,
         });
-        phase.end(false);
+        phase.end(EndCause::Requested);
         phase.cancel_move();
         assert!(!phase.begin_move(handover().0));
         let SessionPhase::Ending(ending) = phase else {
             panic!("the session no longer ends");
         };
-        assert_eq!((ending.since, ending.is_expired), (began, true));
+        assert_eq!(ending.since, began);
+        assert_eq!(ending.cause, EndCause::Expired);
         assert_eq!(ending.ops.len(), 1);
     }
 }

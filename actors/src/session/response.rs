@@ -82,9 +82,9 @@ pub(super) struct ResponseBuilder {
     body: Vec<u8>,
     /// Whether the buffer of `body` is from the pool. That of the first chunk is not.
     is_body_pooled: bool,
-    pub(super) count: usize,
+    count: usize,
     /// Bytes of keys, values and headers.
-    pub(super) record_bytes: u64,
+    record_bytes: u64,
     last_record_at: Instant,
     /// Its share of the node's response budget while it waits for more records.
     held_bytes: Option<HeldBytes>,
@@ -154,6 +154,15 @@ impl ResponseBuilder {
         self.writer.finish(&mut self.body, summary);
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns the bytes of keys, values and headers.
+    pub(super) fn record_bytes(&self) -> u64 {
+        self.record_bytes
+    }
+
     /// Returns the bytes of the whole response so far.
     pub(super) fn len(&self) -> u64 {
         (self.kept_bytes + self.body.len()) as u64
@@ -172,7 +181,7 @@ impl ResponseBuilder {
     }
 
     /// Returns the time since the last record was added.
-    pub(super) fn idle_gap(&self) -> Duration {
+    pub(super) fn idle_time(&self) -> Duration {
         self.last_record_at.elapsed()
     }
 }

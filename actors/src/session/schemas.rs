@@ -3,122 +3,112 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use sluice_formats::{KnownSchemas, RegisteredSchema, SchemaError, SchemaId};
 use sluice_kafka::Error;
 use sluice_runtime::Deadline;
+use sluice_types::PrincipalName;
 use tokio::time::Instant;
 
-use super::actor::SessionActor;
-use super::poll::{EXTRA_WAIT, PollOutcome};
+use super::setup::Setup;
 
 /// How long the session waits after a failed request to the schema registry.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+pub(super) type FetchedSchema = Result<Arc<RegisteredSchema>, SchemaError>;
+
 /// The schemas of a session, and the state of its requests for them.
 #[derive(Default)]
-pub(super) struct SessionSchemas {
-    pub(super) known: KnownSchemas,
-    /// The next record waits for its schema, and the response has no record before it.
-    pub(super) is_awaited: bool,
+pub(super) struct Schemas {
+    known: KnownSchemas,
+    /// Whether the next record waits for its schema, and the response has no record before it.
+    is_awaited: bool,
     is_fetching: bool,
-    /// Why and when the last request to the schema registry failed.
-    pub(super) failure: Option<(String, Instant)>,
+    last_failure: Option<Failure>,
 }
 
-impl SessionActor {
-    /// Fetches the schema of a record, unless a schema is already being fetched.
-    pub(super) fn fetch_schema(&mut self, id: SchemaId, ctx: &mut Context<Self>) {
-        let failure = self.schemas.failure.as_ref();
-        if self.schemas.is_fetching
-            || failure.is_some_and(|(_, failed_at)| failed_at.elapsed() < RETRY_DELAY)
-        {
-            return;
+/// A failed request to the schema registry.
+struct Failure {
+    reason: String,
+    at: Instant,
+}
+
+impl Schemas {
+    pub(super) fn known(&self) -> &KnownSchemas {
+        &self.known
+    }
+
+    /// Lets the node's cache drop the schemas that the last records have used.
+    pub(super) fn release(&mut self) {
+        self.known.release();
+    }
+
+    pub(super) fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
+    /// Returns whether the current poll can get no record without a schema.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Returns whether a request is running that may bring the awaited schema.
+    pub(super) fn may_arrive(&self) -> bool {
+        self.is_awaited && self.is_fetching
+    }
+
+    /// Returns whether a schema is awaited from a schema registry that fails.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_awaited && self.last_failure.is_some()
+    }
+
+    /// Returns the request for a schema, unless one is running or has just failed. Pass its result to
+    /// [`store`](Self::store).
+    pub(super) fn fetch(
+        &mut self,
+        setup: &Setup,
+        id: SchemaId,
+        principal: Option<&PrincipalName>,
+    ) -> Option<impl Future<Output = FetchedSchema> + use<>> {
+        let is_recent = |failure: &Failure| failure.at.elapsed() < RETRY_DELAY;
+        if self.is_fetching || self.last_failure.as_ref().is_some_and(is_recent) {
+            return None;
         }
-        let Some(registry) = self.env.kafka.schemas.clone() else {
-            let reason = "none is configured on this node".to_owned();
-            self.schemas.failure = Some((reason, Instant::now()));
-            return;
+        let Some(registry) = &setup.env.kafka.schemas else {
+            self.note_failure("none is configured on this node".to_owned());
+            return None;
         };
-        self.schemas.is_fetching = true;
-        let poll = self.polls.current();
-        let registry = registry.of(poll.and_then(|poll| poll.request.principal.as_ref()));
-        let fetching = async move {
+        self.is_fetching = true;
+        let registry = registry.of(principal);
+        Some(async move {
             // The client of the schema registry has its own timeouts, which end the request
             // earlier.
             let deadline = Deadline::after(registry.max_duration() * 2);
             registry.by_id(id, deadline).await
-        };
-        let fetched = fetching
-            .into_actor(self)
-            .map(move |found, actor, ctx| actor.on_schema_fetched(id, found, ctx));
-        ctx.spawn(fetched);
+        })
     }
 
-    fn on_schema_fetched(
-        &mut self,
-        id: SchemaId,
-        found: Result<Arc<RegisteredSchema>, SchemaError>,
-        ctx: &mut Context<Self>,
-    ) {
-        self.schemas.is_fetching = false;
-        let failed_before = self.schemas.failure.take().is_some();
-        let known = &mut self.schemas.known;
-        if let Err(reason) = self.span.in_scope(|| known.store(id, found)) {
-            if !failed_before {
-                tracing::warn!(parent: &self.span, reason, "schema registry is unavailable");
+    pub(super) fn store(&mut self, setup: &Setup, id: SchemaId, fetched: FetchedSchema) {
+        self.is_fetching = false;
+        let has_failed_before = self.last_failure.take().is_some();
+        if let Err(reason) = setup.span.in_scope(|| self.known.store(id, fetched)) {
+            if !has_failed_before {
+                tracing::warn!(parent: &setup.span, reason, "schema registry is unavailable");
             }
-            self.schemas.failure = Some((reason, Instant::now()));
+            self.note_failure(reason);
         }
-        self.poll_kafka(ctx);
-        self.schemas.known.release();
-        self.end_late_poll(ctx);
     }
 
-    /// Returns whether the poll with this id cannot be answered without a schema. If the schema is
-    /// being fetched, the poll waits a little longer. Otherwise it ends with an error.
-    pub(super) fn await_schema(&mut self, poll_id: u64, ctx: &mut Context<Self>) -> bool {
-        let current = self.polls.current_with_id(poll_id);
-        let Some(waiting) = current.filter(|_| self.schemas.is_awaited) else {
-            return false;
+    /// Returns the error of a poll whose next record still has no schema when its time is over.
+    pub(super) fn error(&self) -> Error {
+        let reason = match &self.last_failure {
+            Some(failure) => &failure.reason,
+            None => "it did not respond in time",
         };
-        let extra_wait = self.extra_schema_wait(waiting.reply.deadline);
-        if let Some(extra_wait) = extra_wait.filter(|_| !waiting.awaits_schema_only) {
-            if let Some(waiting) = self.polls.current_mut() {
-                waiting.awaits_schema_only = true;
-                waiting.set_timeout(extra_wait);
-            }
-            self.set_deadline_timer(ctx);
-        } else if let Some(waiting) = self.polls.take_current() {
-            self.last_poll = PollOutcome::NoSchema;
-            let _ = waiting.reply.send(Err(self.schema_error().into()));
-        }
-        true
+        Error::SchemaRegistryUnavailable(reason.to_owned())
     }
 
-    /// Ends a poll that has waited only for a schema, unless another schema that it needs is being
-    /// fetched.
-    fn end_late_poll(&mut self, ctx: &mut Context<Self>) {
-        let may_help = self.schemas.is_awaited && self.schemas.is_fetching;
-        if let Some(waiting) = self
-            .polls
-            .current()
-            .filter(|poll| poll.awaits_schema_only && !may_help)
-        {
-            self.time_out_poll(waiting.id, ctx);
-        }
-    }
-
-    /// How much longer the poll may wait for a schema that is being fetched.
-    fn extra_schema_wait(&self, deadline: Deadline) -> Option<Duration> {
-        let extra_wait = EXTRA_WAIT.min(deadline.remaining());
-        (self.schemas.is_fetching && !extra_wait.is_zero()).then_some(extra_wait)
-    }
-
-    /// The error of a poll whose next record still has no schema when its time is over.
-    fn schema_error(&self) -> Error {
-        let failure = self.schemas.failure.as_ref();
-        let late = || "it did not respond in time".to_owned();
-        Error::SchemaRegistryUnavailable(failure.map_or_else(late, |(reason, _)| reason.clone()))
+    fn note_failure(&mut self, reason: String) {
+        let at = Instant::now();
+        self.last_failure = Some(Failure { reason, at });
     }
 }

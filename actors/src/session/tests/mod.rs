@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use prometheus::Registry;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -41,15 +42,38 @@ const MEMBER_TIMEOUT: &str = "6000";
 
 /// A registry with one session, which confirms every caller as its owner. It never responds to a
 /// manual assignment.
-struct OwnerStub {
+pub(super) struct OwnerStub {
     metadata: SessionMetadata,
+    lease: Mutex<Duration>,
     assignment_received: Notify,
+}
+
+impl OwnerStub {
+    /// Creates a registry that has these partition counts and topic ids for the session.
+    pub(super) fn new(known_topics: KnownTopics) -> Self {
+        Self {
+            metadata: SessionMetadata {
+                seek_seq: SeekSeq::NONE,
+                start_overrides: PartitionMap::new(),
+                mode: AssignmentMode::Subscribed,
+                initial_partition_counts: BTreeMap::new(),
+                known_topics,
+                pending_handover: None,
+            },
+            lease: Mutex::new(Duration::MAX),
+            assignment_received: Notify::new(),
+        }
+    }
+
+    pub(super) fn set_lease(&self, remaining: Duration) {
+        *self.lease.lock() = remaining;
+    }
 }
 
 #[async_trait]
 impl SessionRegistry for OwnerStub {
     fn remaining_lease(&self) -> Duration {
-        Duration::MAX
+        *self.lease.lock()
     }
 
     async fn check_claim(&self, _: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
@@ -117,14 +141,6 @@ impl SessionFixture {
 
     /// Starts a session for which the registry has these partition counts and topic ids.
     fn open_with_topics(broker: MockBroker, spec: SessionSpec, known_topics: KnownTopics) -> Self {
-        let metadata = SessionMetadata {
-            seek_seq: SeekSeq::NONE,
-            start_overrides: PartitionMap::new(),
-            mode: AssignmentMode::Subscribed,
-            initial_partition_counts: BTreeMap::new(),
-            known_topics,
-            pending_handover: None,
-        };
         let config = Config {
             bootstrap_servers: broker.bootstrap_servers(),
             properties: [setting("topic.metadata.refresh.interval.ms", "1000")].into(),
@@ -134,10 +150,7 @@ impl SessionFixture {
             schema_registry: None,
             has_embedded_broker: true,
         };
-        let registry = Arc::new(OwnerStub {
-            metadata: metadata.clone(),
-            assignment_received: Notify::new(),
-        });
+        let registry = Arc::new(OwnerStub::new(known_topics));
         let metrics = Registry::new();
         let users = Arc::new(NoKafkaUsers);
         let kafka = Kafka::start(config, users, &metrics).unwrap();
@@ -161,7 +174,7 @@ impl SessionFixture {
             },
             creation_stamp: CreationStamp::random(),
             spec,
-            metadata,
+            metadata: registry.metadata.clone(),
             created_at: Timestamp::from_millis(0),
             is_takeover: false,
         };
@@ -232,7 +245,7 @@ impl ResponseWriter for TestWriter {
     }
 }
 
-fn poll() -> PollRequest {
+pub(super) fn poll() -> PollRequest {
     PollRequest {
         wait: Duration::from_secs(10),
         max_records: 5.try_into().unwrap(),

@@ -12,24 +12,102 @@
 //! session would wait for its end, and its bytes would be missing from the node's response budget.
 //! A client with a timeout for the whole request would abort the same response again and again.
 
+use parking_lot::Mutex;
+use sluice_runtime::HeldBytes;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-
-use actix::Context;
-use parking_lot::Mutex;
-use sluice_runtime::HeldBytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::actor::SessionActor;
-use super::manual_assignment::SessionLease;
-use super::poll_queue::WaitingPoll;
+use super::lease::SessionLease;
 
 /// If the delivery of a response takes longer than this, the next response is smaller.
 const TARGET_TIME: Duration = Duration::from_secs(2);
 /// Lowest limit, in bytes. Any connection takes this much at once.
 const MIN_BYTES: u64 = 64 * 1024;
+
+/// The number of all responses without records. Their delivery needs no acknowledgement.
+pub(super) const EMPTY_RESPONSE: u64 = 0;
+/// How long the last commit before a revocation or a delete waits for a delivery acknowledgement.
+pub(super) const DELIVERY_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The event that acknowledges the records of a response, so that auto-commit may commit them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Acknowledgement {
+    ByNextRequest,
+    ByDelivery,
+}
+
+/// The end of a response's way to its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Delivery {
+    pub(super) response_number: u64,
+    /// Whether the client's connection has taken the whole response.
+    pub(super) is_delivered: bool,
+}
+
+/// What a session has sent to its client, and what has arrived.
+pub(super) struct Deliveries {
+    latest: Arc<LatestDelivery>,
+    /// That of the latest response with records.
+    acknowledgement: Acknowledgement,
+    size_limit: ResponseSizeLimit,
+}
+
+impl Deliveries {
+    pub(super) fn new(wake: Arc<Notify>) -> Self {
+        Self {
+            latest: Arc::new(LatestDelivery::new(wake)),
+            acknowledgement: Acknowledgement::ByNextRequest,
+            size_limit: ResponseSizeLimit::default(),
+        }
+    }
+
+    /// Returns the maximum bytes of keys, values and headers in the next response. Its first record
+    /// may exceed it.
+    pub(super) fn max_bytes(&self) -> u64 {
+        self.size_limit.max_bytes()
+    }
+
+    /// Notes that a response with records is about to be sent.
+    pub(super) fn begin(&mut self, number: u64, bytes: u64, acknowledgement: Acknowledgement) {
+        self.acknowledgement = acknowledgement;
+        // Other callers wait for the delivery of such a response, and it is committed soon after.
+        let is_awaited = self.is_acknowledged_by_delivery();
+        self.latest.start(number, is_awaited);
+        self.size_limit.record_sent(number, bytes);
+    }
+
+    /// Creates the delivery acknowledgement of a response that is not delivered yet.
+    pub(super) fn create_ack(
+        &self,
+        response_number: u64,
+        lease: SessionLease,
+        held: HeldBytes,
+    ) -> DeliveryAck {
+        DeliveryAck::new(response_number, self.latest.clone(), lease, held)
+    }
+
+    pub(super) fn is_acknowledged_by_delivery(&self) -> bool {
+        self.acknowledgement == Acknowledgement::ByDelivery
+    }
+
+    /// Makes the outcome of the response in flight wake the session, even if it is already known.
+    pub(super) fn wake_on_outcome(&self) {
+        self.latest.await_outcome();
+    }
+
+    /// Returns the outcome of the latest response, once, as soon as it is known.
+    pub(super) fn take_outcome(&mut self) -> Option<Delivery> {
+        let (response_number, outcome) = self.latest.take_outcome()?;
+        self.size_limit.adapt(response_number, outcome);
+        Some(Delivery {
+            response_number,
+            is_delivered: outcome.is_delivered,
+        })
+    }
+}
 
 /// A handle that reports to the session whether the client's connection has taken the whole
 /// response.
@@ -46,7 +124,7 @@ pub struct DeliveryAck {
 
 impl DeliveryAck {
     /// Creates the delivery acknowledgement of a response that is not delivered yet.
-    pub(super) fn new(
+    fn new(
         response_number: u64,
         latest: Arc<LatestDelivery>,
         lease: SessionLease,
@@ -92,7 +170,7 @@ impl fmt::Debug for DeliveryAck {
 /// The delivery state of the latest response with records. The session shares it with the
 /// response's [`DeliveryAck`].
 #[derive(Debug)]
-pub(super) struct LatestDelivery {
+struct LatestDelivery {
     response: Mutex<Option<UnsettledResponse>>,
     wake: Arc<Notify>,
 }
@@ -117,7 +195,7 @@ struct ResponseOutcome {
 
 impl LatestDelivery {
     /// Creates the delivery state of a session that has sent no response yet.
-    pub(super) fn new(wake: Arc<Notify>) -> Self {
+    fn new(wake: Arc<Notify>) -> Self {
         Self {
             response: Mutex::default(),
             wake,
@@ -125,7 +203,7 @@ impl LatestDelivery {
     }
 
     /// Starts the delivery of a response. The outcome of an earlier one no longer matters.
-    pub(super) fn start(&self, response_number: u64, is_awaited: bool) {
+    fn start(&self, response_number: u64, is_awaited: bool) {
         *self.response.lock() = Some(UnsettledResponse {
             number: response_number,
             is_awaited,
@@ -134,7 +212,7 @@ impl LatestDelivery {
     }
 
     /// Makes the outcome wake the session, even if it is already known.
-    pub(super) fn await_outcome(&self) {
+    fn await_outcome(&self) {
         if let Some(response) = &mut *self.response.lock() {
             response.is_awaited = true;
             if response.outcome.is_some() {
@@ -171,7 +249,7 @@ impl LatestDelivery {
 /// The size limit that keeps the responses of a session to what its client receives in
 /// [`TARGET_TIME`].
 #[derive(Debug)]
-pub(super) struct ResponseSizeLimit {
+struct ResponseSizeLimit {
     max_bytes: u64,
     sent: Option<SentResponse>,
 }
@@ -194,14 +272,12 @@ impl Default for ResponseSizeLimit {
 }
 
 impl ResponseSizeLimit {
-    /// Returns the maximum bytes of keys, values and headers in the next response. Its first record
-    /// may exceed it.
-    pub(super) fn max_bytes(&self) -> u64 {
+    fn max_bytes(&self) -> u64 {
         self.max_bytes
     }
 
     /// Starts to measure the delivery of a response. `bytes` counts its keys, values and headers.
-    pub(super) fn record_sent(&mut self, number: u64, bytes: u64) {
+    fn record_sent(&mut self, number: u64, bytes: u64) {
         let sent_at = Instant::now();
         self.sent = Some(SentResponse {
             number,
@@ -231,42 +307,6 @@ impl ResponseSizeLimit {
     }
 }
 
-impl SessionActor {
-    /// Returns whether a request or an op that needs the outcome of the response in flight must
-    /// wait. If so, the delivery acknowledgement wakes the session, so that it can try again.
-    pub(super) fn awaits_delivery_ack(&self) -> bool {
-        let must_wait = self.member.state.has_response_in_flight();
-        if must_wait {
-            self.latest_delivery.await_outcome();
-        }
-        must_wait
-    }
-
-    /// Applies the delivery acknowledgement of the latest response, if it has come.
-    pub(super) fn apply_delivery(&mut self, ctx: &mut Context<Self>) {
-        let Some((response_number, outcome)) = self.latest_delivery.take_outcome() else {
-            return;
-        };
-        self.response_size.adapt(response_number, outcome);
-        self.member
-            .complete_delivery(response_number, outcome.is_delivered);
-        // The client's next poll acknowledges the response too, even if it came before this
-        // outcome.
-        let acknowledges_delivered = self.is_acknowledged_by_delivery
-            || self
-                .polls
-                .current()
-                .is_some_and(WaitingPoll::acknowledges_delivered);
-        if outcome.is_delivered && acknowledges_delivered {
-            self.member.state.acknowledge_delivered();
-        }
-        if self.is_acknowledged_by_delivery {
-            self.queue_auto_commit(ctx);
-        }
-        self.start_next_op(ctx);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
@@ -281,7 +321,7 @@ mod tests {
 
     fn delivery_ack(latest: &Arc<LatestDelivery>, response_number: u64) -> DeliveryAck {
         let held = ResponseBudget::new(1).hold(1);
-        let lease = SessionLease::not_needed();
+        let lease = SessionLease::NotNeeded;
         DeliveryAck::new(response_number, latest.clone(), lease, held)
     }
 

@@ -1,0 +1,666 @@
+//! The session actor connects the parts of a session. It handles requests, Kafka's events and timers
+//! one at a time, asks the parts what should happen, and does that.
+//!
+//! This file has the actor's inputs and its life cycle. `serving.rs` follows a poll to its response,
+//! and `running.rs` an operation to its outcome.
+
+mod running;
+mod serving;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{
+    Actor, ActorContext, ActorFutureExt, ActorState, AsyncContext, Context, Handler, Message,
+    SpawnHandle, StreamHandler, WrapFuture,
+};
+use futures::future::BoxFuture;
+use futures::stream;
+use sluice_kafka::Error;
+use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
+use sluice_kafka::member::{AssignmentStatus, MemberOp};
+use sluice_runtime::Admission;
+use sluice_types::{TopicId, TopicName};
+use tokio::time::Instant;
+
+use super::Member;
+use super::access_check::{AccessCheck, AccessStep, ConsumerState};
+use super::conversions::Conversions;
+use super::deliveries::{DELIVERY_ACK_TIMEOUT, Deliveries};
+use super::end_guard::EndGuard;
+use super::lease::SessionLease;
+use super::mailbox::{SessionReply, SessionRequest};
+use super::operations::opening::{self, Membership};
+use super::operations::recreated_topics::{self, CurrentIds};
+use super::operations::rewind::Rewind;
+use super::operations::{OpSource, Operations, SessionOp};
+use super::partition_check::{self, CheckStep, PartitionCheck};
+use super::phase::{EndCause, SessionPhase};
+use super::polls::Polls;
+use super::prefetch::Prefetch;
+use super::readiness::Readiness;
+use super::reporter::{self, Activity, KafkaOffsets, Reporter};
+use super::schemas::Schemas;
+use super::setup::{Environment, Setup};
+use super::timers::{IdleTimer, SingleTimer, TICK_INTERVAL, Timer, tick_schedule};
+use crate::{EndReason, OpenRequest, ReadySession, ResumeFrom, SessionError, SessionSnapshot};
+
+type Ctx = Context<SessionActor>;
+
+pub(crate) struct SessionActor {
+    /// The first field, so that it is dropped first. It sets the end reason, which requests read
+    /// when their reply channel closes without a reply.
+    end_guard: EndGuard,
+    setup: Setup,
+    phase: SessionPhase,
+    reporter: Reporter,
+
+    member: Member,
+    membership: Membership,
+    access_check: AccessCheck,
+    partition_check: PartitionCheck,
+    operations: Operations,
+    rewind: Rewind,
+    readiness: Readiness,
+
+    polls: Polls,
+    prefetch: Prefetch,
+    schemas: Schemas,
+    conversions: Conversions,
+    deliveries: Deliveries,
+
+    idle_timer: IdleTimer,
+    deadline_timer: SingleTimer<SpawnHandle>,
+    turn_timer: SingleTimer<SpawnHandle>,
+}
+
+/// The message that wakes the actor: the Kafka consumer has records, events or results of commits,
+/// or there is a delivery acknowledgement for which the actor waits.
+struct WakeUp;
+
+impl Actor for SessionActor {
+    type Context = Ctx;
+
+    fn started(&mut self, ctx: &mut Ctx) {
+        let wakes = stream::unfold(self.setup.wake.clone(), |wake| async move {
+            wake.notified().await;
+            Some((WakeUp, wake))
+        });
+        ctx.add_stream(wakes);
+        let (first_tick, interval) = tick_schedule(&self.setup.spec);
+        ctx.run_interval_at(first_tick, interval, Self::tick);
+        self.setup.env.metrics.sessions.inc();
+        self.count_joining();
+        self.report_status();
+        let opening = opening::start(&self.setup, &self.member);
+        self.run_op(opening, OpSource::Kafka, ctx);
+    }
+
+    fn stopped(&mut self, _: &mut Ctx) {
+        // This also runs while a panic unwinds. A waiting request may have caused the panic, so it
+        // must not be retried on the next actor.
+        self.refuse_all(&if std::thread::panicking() {
+            SessionError::SessionFailed
+        } else {
+            SessionError::NotOnThisNode
+        });
+    }
+}
+
+impl Drop for SessionActor {
+    fn drop(&mut self) {
+        let env = &self.setup.env;
+        env.metrics.sessions.dec();
+        env.statuses.lock().remove(&self.setup.claim.id);
+    }
+}
+
+impl StreamHandler<WakeUp> for SessionActor {
+    fn handle(&mut self, _: WakeUp, ctx: &mut Ctx) {
+        self.poll_kafka(ctx);
+    }
+}
+
+impl Message for SessionRequest {
+    type Result = ();
+}
+
+impl Handler<SessionRequest> for SessionActor {
+    type Result = ();
+
+    fn handle(&mut self, request: SessionRequest, ctx: &mut Ctx) {
+        // The client may already have sent a newer request, for example subscribed again. If it is
+        // reading, its positions must not change.
+        if request.is_client_gone() {
+            return;
+        }
+        if !request.ends_session() && !self.check_lease(ctx) {
+            return request.refuse(SessionError::NotOnThisNode);
+        }
+        if let Some(error) = self.phase.refusal_of(&request) {
+            return request.refuse(error);
+        }
+        self.apply_delivery(ctx);
+        if request.renews_session() {
+            self.idle_timer.reset();
+        }
+        match request {
+            SessionRequest::WaitUntilReady(from, reply) => self.subscribe(from, reply, ctx),
+            SessionRequest::Poll(poll, reply) => self.start_poll(poll, reply, ctx),
+            SessionRequest::Op(op) => {
+                // Positions must move past offsets without records (transaction markers).
+                self.poll_kafka(ctx);
+                self.enqueue_client_op(op, ctx);
+            }
+            SessionRequest::End(op) => self.enqueue_end_op(op, ctx),
+            SessionRequest::Abandon(op) => {
+                // Waiting requests are refused, so that they are sent to the next owner.
+                self.end_guard.redirect_requests();
+                self.refuse_all(&SessionError::NotOnThisNode);
+                self.enqueue_end_op(op, ctx);
+            }
+            SessionRequest::HandOver(reply) => self.begin_handover(reply, ctx),
+            SessionRequest::Resume => self.cancel_handover(ctx),
+            SessionRequest::Assignment(reply) => reply.send(Ok(reporter::assignment(&self.member))),
+            SessionRequest::Snapshot(reply) => self.snapshot(reply, ctx),
+            SessionRequest::Renew => {}
+            #[cfg(feature = "test-util")]
+            SessionRequest::Panic(_reply) => panic!("panic requested by a test"),
+        }
+    }
+}
+
+impl SessionActor {
+    pub(crate) fn new(
+        env: Arc<Environment>,
+        request: OpenRequest,
+        admission: Admission,
+        end_guard: EndGuard,
+    ) -> Self {
+        let setup = Setup::new(env, &request);
+        let handover = request.metadata.pending_handover.as_ref();
+        let idle_time = handover.map_or(Duration::ZERO, |handover| handover.idle_time);
+        let mut member = setup.create_member(request.metadata);
+        let mut partition_check = PartitionCheck::default();
+        if request.is_takeover {
+            member.state.note_earlier_owner();
+            partition_check.begin();
+        }
+        Self {
+            end_guard,
+            phase: SessionPhase::default(),
+            reporter: Reporter::new(&setup, admission),
+            member,
+            membership: Membership::new(request.is_takeover),
+            access_check: AccessCheck::default(),
+            partition_check,
+            operations: Operations::default(),
+            rewind: Rewind::default(),
+            readiness: Readiness::default(),
+            polls: Polls::default(),
+            prefetch: Prefetch::default(),
+            schemas: Schemas::default(),
+            conversions: Conversions::default(),
+            deliveries: Deliveries::new(setup.wake.clone()),
+            idle_timer: IdleTimer::with_elapsed(idle_time),
+            deadline_timer: SingleTimer::default(),
+            turn_timer: SingleTimer::default(),
+            setup,
+        }
+    }
+
+    /// Returns whether the session has its partitions and does not end.
+    fn is_running(&self) -> bool {
+        self.member.is_assigned() && !self.phase.is_ending()
+    }
+
+    /// Returns whether the session serves its client, and its group does not rebalance.
+    fn is_steady(&self) -> bool {
+        self.phase.is_serving() && self.member.status == AssignmentStatus::Assigned
+    }
+
+    /// Runs `work` in the background, and passes its result to `apply`.
+    fn spawn<T: 'static>(
+        &self,
+        ctx: &mut Ctx,
+        work: impl Future<Output = T> + 'static,
+        apply: impl FnOnce(T, &mut Self, &mut Ctx) + 'static,
+    ) {
+        ctx.spawn(work.into_actor(self).map(apply));
+    }
+
+    /// Ends the actor and reports the reason to the node. If this is called again, the first reason
+    /// counts.
+    fn stop(&mut self, why: EndReason, ctx: &mut Ctx) {
+        if ctx.state() != ActorState::Running {
+            return;
+        }
+        tracing::info!(parent: &self.setup.span, ?why, "session ended on this node");
+        self.end_guard.set_reason(why);
+        self.refuse_all(&SessionError::NotOnThisNode);
+        ctx.stop();
+    }
+
+    fn refuse_all(&mut self, error: &SessionError) {
+        self.phase.refuse_waiting(error);
+        self.polls.refuse_all(error);
+    }
+
+    fn lease(&self) -> SessionLease {
+        SessionLease::for_mode(&self.member.metadata.mode, &self.setup.env.registry)
+    }
+
+    /// Returns whether the session may be served now. If not, it ends, and its waiting requests are
+    /// sent to the next owner. If it is already being ended, that goes on, but without a commit.
+    fn check_lease(&mut self, ctx: &mut Ctx) -> bool {
+        let is_valid = self.lease().is_valid();
+        if !is_valid && !self.phase.is_ending() {
+            self.stop(EndReason::LeaseLost, ctx);
+        }
+        is_valid
+    }
+
+    // Subscribe requests
+
+    fn subscribe(&mut self, from: ResumeFrom, reply: SessionReply<ReadySession>, ctx: &mut Ctx) {
+        // Where partitions start, and which ones they are, is known only to Kafka.
+        let needs_broker = from != ResumeFrom::Position || !self.is_running();
+        if needs_broker && let Err(error) = self.setup.env.kafka.accounts.breaker().check() {
+            return reply.refuse(error);
+        }
+        match from {
+            ResumeFrom::Position => {}
+            ResumeFrom::Committed => {
+                self.reporter.report_stop(&self.setup, &self.member);
+                self.begin_rewind(None, ctx);
+            }
+            ResumeFrom::Cursor(cursor) => self.begin_rewind(Some(cursor), ctx),
+        }
+        match self.phase.serving_mut() {
+            Ok(serving) => serving.ready_waiters.push(reply),
+            Err(error) => reply.refuse(error),
+        }
+        self.notify_ready_waiters();
+        self.set_deadline_timer(ctx);
+    }
+
+    fn notify_ready_waiters(&mut self) {
+        if let Ok(serving) = self.phase.serving_mut()
+            && !serving.ready_waiters.is_empty()
+        {
+            let waiters = std::mem::take(&mut serving.ready_waiters);
+            serving.ready_waiters = self.readiness.respond(waiters, &self.setup, &self.member);
+        }
+    }
+
+    // Kafka's events
+
+    /// Applies the delivery acknowledgement of the latest response, and handles everything that the
+    /// Kafka consumer has: results of commits, records, events.
+    fn poll_kafka(&mut self, ctx: &mut Ctx) {
+        self.apply_delivery(ctx);
+        let Some(connection) = self.member.connection.clone() else {
+            return;
+        };
+        connection.dispatch_outcomes();
+        let mut may_have_more = true;
+        while may_have_more {
+            self.serve_poll(&connection, ctx);
+            may_have_more = false;
+            while let Some(event) = connection.consumer.next_event() {
+                may_have_more = true;
+                self.on_event(event, ctx);
+            }
+        }
+        self.member.brokers_down = connection.consumer.is_disconnected();
+        if let Some((code, reason)) = connection.consumer.fatal_error() {
+            let span = &self.setup.span;
+            if code == RDKafkaErrorCode::FencedInstanceId {
+                // This is expected if the next owner has joined with the same `group.instance.id`.
+                tracing::debug!(parent: span, reason, "fenced by kafka");
+            } else {
+                tracing::warn!(parent: span, %code, reason, "fatal kafka consumer error");
+            }
+            self.stop(EndReason::Fenced, ctx);
+        }
+    }
+
+    fn on_event(&mut self, event: KafkaEvent, ctx: &mut Ctx) {
+        match event {
+            KafkaEvent::Assign(partitions) => {
+                self.member.ops.push_user(SessionOp::Assign(partitions));
+                self.start_rebalance(ctx);
+            }
+            KafkaEvent::Revoke(partitions) => {
+                // What was delivered of the partitions until now is committed before they are given
+                // up, and no more of their records are delivered.
+                self.polls.discard_gathered(&mut self.member);
+                self.member.begin_revocation(partitions);
+                set_timer(Timer::NextOp, DELIVERY_ACK_TIMEOUT, ctx);
+                self.start_rebalance(ctx);
+            }
+            KafkaEvent::Error { code, reason } => match self.member.note_error(code, &reason) {
+                Some(refusal) => self.on_access_denied(refusal, &reason, ctx),
+                None => tracing::debug!(parent: &self.setup.span, ?code, reason, "kafka error"),
+            },
+        }
+    }
+
+    /// Fails the waiting requests, because Kafka refuses the session.
+    fn on_access_denied(&mut self, code: RDKafkaErrorCode, reason: &str, ctx: &mut Ctx) {
+        self.access_check.end_if_restored(&self.member);
+        self.access_check.note_refusal(code);
+        let error = Some(self.member.refusal_error(code));
+        let span = &self.setup.span;
+        if error == self.member.kafka_error {
+            tracing::debug!(parent: span, %code, reason, "kafka still refuses the session");
+        } else {
+            tracing::warn!(parent: span, %code, reason, "kafka refuses the session");
+        }
+        self.member.kafka_error = error;
+        self.fail_polls(ctx);
+        self.notify_ready_waiters();
+    }
+
+    /// Fails the waiting polls, because Kafka refuses the commit of a partition's start offset.
+    ///
+    /// Before this commit, the session returns no records of the partition. No fetch reports why.
+    fn on_start_denied(&mut self, why: Error, ctx: &mut Ctx) {
+        self.access_check.end_if_restored(&self.member);
+        self.access_check.note_refused_start();
+        self.member.kafka_error = Some(why);
+        self.fail_polls(ctx);
+    }
+
+    // Timers
+
+    fn on_timer(&mut self, timer: Timer, ctx: &mut Ctx) {
+        match timer {
+            Timer::Deadline => self.on_deadline(ctx),
+            Timer::LeaseEnd => {
+                self.check_lease(ctx);
+            }
+            Timer::NextTurn => {
+                self.turn_timer.note_fired();
+                self.poll_kafka(ctx);
+            }
+            Timer::JoinTimeout(poll_id) => {
+                self.polls.start_time(poll_id);
+                self.set_deadline_timer(ctx);
+            }
+            Timer::IdleGap(poll_id) => self.on_idle_gap(poll_id, ctx),
+            Timer::OutOfRange(poll_id) => self.report_out_of_range(poll_id),
+            Timer::ConversionIdle(id) => self.on_conversion_idle(id, ctx),
+            Timer::NextOp => self.start_next_op(ctx),
+            Timer::OpBlocksRebalance(op_id) => self.on_op_timeout(op_id, ctx),
+            Timer::OpBlocksEnd(op_id) => self.abort_op(op_id, ctx),
+            Timer::HandoverWait => {
+                self.start_next_op(ctx);
+                self.phase.refuse_late_handover();
+            }
+        }
+    }
+
+    /// Sets the timer to the earliest deadline of all waiting requests.
+    fn set_deadline_timer(&mut self, ctx: &mut Ctx) {
+        let deadlines = [self.phase.next_deadline(), self.polls.next_timeout()];
+        if let Some(next) = deadlines.into_iter().flatten().min() {
+            set_single_timer(&mut self.deadline_timer, Timer::Deadline, next, ctx);
+        }
+    }
+
+    fn on_deadline(&mut self, ctx: &mut Ctx) {
+        self.deadline_timer.note_fired();
+        if let Ok(serving) = self.phase.serving_mut() {
+            for op in serving.ops.take_overdue() {
+                op.refuse(self.member.overdue_error(&serving.ops).into());
+            }
+        }
+        self.notify_ready_waiters();
+        for poll_id in self.polls.timed_out(Instant::now()) {
+            self.time_out_poll(poll_id, ctx);
+        }
+        self.set_deadline_timer(ctx);
+    }
+
+    /// Does the periodic work of the session.
+    fn tick(&mut self, ctx: &mut Ctx) {
+        self.idle_timer.tick(TICK_INTERVAL);
+        if !self.check_lease(ctx) {
+            return;
+        }
+        if self.lacks_lease_to_join() {
+            return self.stop(EndReason::LeaseLost, ctx);
+        }
+        // The session also ends in time if no request arrives.
+        let remaining_lease = self.lease().remaining();
+        if remaining_lease < TICK_INTERVAL {
+            set_timer(Timer::LeaseEnd, remaining_lease, ctx);
+        }
+        // A client that has received its response is idle.
+        self.apply_delivery(ctx);
+        if self.is_client_active() {
+            self.idle_timer.reset();
+        }
+        self.poll_kafka(ctx);
+        self.check_outage(ctx);
+        self.check_access(ctx);
+        if self.is_steady() {
+            self.check_partitions(ctx);
+            self.check_recreated_topics(ctx);
+        }
+        self.member.skip_gaps();
+        self.notify_ready_waiters();
+        self.expire_if_idle();
+        self.count_joining();
+        self.queue_auto_commit(ctx);
+        self.report_status();
+    }
+
+    /// Returns whether the session must join as a new member, but its node has no lease for that.
+    fn lacks_lease_to_join(&self) -> bool {
+        let connection = self.member.connection.as_ref();
+        self.phase.is_serving()
+            && self.setup.is_of_group(&self.member)
+            && !self.setup.node_has_lease()
+            && connection.is_some_and(|connection| !connection.consumer.is_member())
+    }
+
+    /// Returns whether the client waits for a response, or is receiving one. Its idle time starts only
+    /// after that, even if the request ends in an error or with the connection.
+    fn is_client_active(&self) -> bool {
+        self.polls.has_client()
+            || self.member.state.has_response_in_flight()
+            || self.phase.has_client_request()
+            || self.operations.source().is_some_and(OpSource::is_client)
+    }
+
+    fn expire_if_idle(&mut self) {
+        let is_over = self.idle_timer.elapsed() >= self.setup.spec.session_timeout;
+        // If the node's event queue is full, the next tick tries again.
+        if is_over && self.phase.is_serving() && self.end_guard.report_expiry() {
+            tracing::info!(parent: &self.setup.span, "session expired");
+            self.phase.end(EndCause::Expired);
+        }
+    }
+
+    // Periodic checks
+
+    /// Reports to the circuit breaker if a broker responds to this session, unless it is known that
+    /// none does. This costs a request to Kafka only while the circuit breaker is in doubt.
+    ///
+    /// If the network allows no new connections, a session may still have its old ones. Then it can
+    /// read and commit, and the circuit breaker must not refuse that.
+    fn check_outage(&self, ctx: &mut Ctx) {
+        if self.member.connection.is_none() || self.member.brokers_down {
+            return;
+        }
+        let Some(permit) = self
+            .setup
+            .env
+            .kafka
+            .accounts
+            .breaker()
+            .begin_session_check()
+        else {
+            return;
+        };
+        self.spawn(ctx, self.probe_broker(), move |has_response, actor, _| {
+            if has_response {
+                actor.setup.env.kafka.accounts.breaker().note_response();
+            }
+            drop(permit);
+        });
+    }
+
+    /// Checks whether a broker responds to the session's Kafka consumer.
+    fn probe_broker(&self) -> BoxFuture<'static, bool> {
+        let topic = self.setup.spec.topics.first();
+        match self.member.connection.clone() {
+            Some(connection) => self.member.probe_broker(connection, topic),
+            None => Box::pin(async { false }),
+        }
+    }
+
+    fn check_access(&mut self, ctx: &mut Ctx) {
+        self.access_check
+            .refresh_credentials(&self.setup, &self.member);
+        self.access_check.end_if_restored(&self.member);
+        // A session that is not running gets a new assignment first, which clears the error.
+        if self.is_running() && self.member.kafka_error.is_some() {
+            let step = self.access_check.next_step(ConsumerState::of(&self.member));
+            self.take_access_step(step, ctx);
+        }
+    }
+
+    fn take_access_step(&mut self, step: Option<AccessStep>, ctx: &mut Ctx) {
+        match step {
+            Some(AccessStep::Refetch) => {
+                let positions = self.member.state.fetch_positions();
+                self.member.ops.push(MemberOp::Reposition(positions));
+                self.start_next_op(ctx);
+            }
+            Some(AccessStep::Probe) => {
+                self.spawn(ctx, self.probe_broker(), |has_response, actor, ctx| {
+                    let step = actor.access_check.note_probe(has_response);
+                    actor.take_access_step(step, ctx);
+                });
+            }
+            Some(AccessStep::Restore) => {
+                tracing::info!(parent: &self.setup.span, "kafka no longer refuses the session");
+                self.member.kafka_error = None;
+            }
+            None => {}
+        }
+    }
+
+    fn check_partitions(&mut self, ctx: &mut Ctx) {
+        if self.setup.is_of_group(&self.member) {
+            let step = self.partition_check.next_step();
+            self.take_partition_step(step, ctx);
+        }
+    }
+
+    fn take_partition_step(&mut self, step: Option<CheckStep>, ctx: &mut Ctx) {
+        match step {
+            Some(CheckStep::RequestReport) => {
+                let request = partition_check::request_report(self.setup.clone());
+                self.spawn(ctx, request, |report, actor, ctx| {
+                    let known = &actor.member.metadata.known_topics;
+                    let step = actor.partition_check.note_report(report, known);
+                    actor.take_partition_step(step, ctx);
+                });
+            }
+            Some(CheckStep::Rejoin(counts)) => {
+                if let Some(storing) = partition_check::rejoin(&self.setup, &self.member, counts) {
+                    self.spawn(ctx, storing, |(), _, _| {});
+                }
+            }
+            Some(CheckStep::RestoreSubscription) => {
+                partition_check::subscribe(&self.setup, &self.member);
+            }
+            None => {}
+        }
+    }
+
+    fn check_recreated_topics(&mut self, ctx: &mut Ctx) {
+        match recreated_topics::current_ids(&self.setup, &mut self.member) {
+            Some(CurrentIds::Cached(ids)) => self.compare_topic_ids(&ids, ctx),
+            Some(CurrentIds::Requested(request)) => self.spawn(ctx, request, |ids, actor, ctx| {
+                if let Ok(ids) = ids {
+                    actor.compare_topic_ids(&ids, ctx);
+                }
+            }),
+            None => {}
+        }
+    }
+
+    fn compare_topic_ids(&mut self, ids: &BTreeMap<TopicName, TopicId>, ctx: &mut Ctx) {
+        if self.is_steady() && self.member.check_topic_ids(ids).is_some() {
+            self.stop(EndReason::TopicRecreated, ctx);
+        }
+    }
+
+    // Reports for operators
+
+    fn activity(&self) -> Activity {
+        Activity {
+            is_running: self.is_running(),
+            has_waiting_poll: self.polls.has_client(),
+            polled_at: self.prefetch.polled_at(),
+            awaits_schema: self.schemas.is_awaited(),
+            idle_time: self.idle_timer.elapsed(),
+        }
+    }
+
+    fn report_status(&self) {
+        self.reporter
+            .report_status(&self.setup, &self.member, self.activity());
+    }
+
+    /// Updates the count of joining sessions after the phase or the assignment has changed.
+    fn count_joining(&mut self) {
+        let is_joining = !self.member.is_assigned() && !self.phase.is_ending();
+        self.reporter.set_joining(is_joining);
+    }
+
+    fn snapshot(&mut self, reply: SessionReply<SessionSnapshot>, ctx: &mut Ctx) {
+        self.member.skip_gaps();
+        let request = reporter::request_offsets(&self.setup, &self.member, reply.deadline);
+        let respond = move |offsets: KafkaOffsets, actor: &mut Self, _: &mut Ctx| {
+            let mut activity = actor.activity();
+            if actor.polls.current().is_some() {
+                activity.idle_time = Duration::ZERO;
+            }
+            let snapshot = reporter::snapshot(&actor.setup, &actor.member, activity, offsets);
+            reply.send(Ok(snapshot));
+        };
+        match request {
+            Some(request) => self.spawn(ctx, request, respond),
+            None => respond(KafkaOffsets::default(), self, ctx),
+        }
+    }
+}
+
+fn set_timer(timer: Timer, after: Duration, ctx: &mut Ctx) -> SpawnHandle {
+    ctx.run_later(after, move |actor, ctx| actor.on_timer(timer, ctx))
+}
+
+fn set_timer_at(timer: Timer, due: Instant, ctx: &mut Ctx) -> SpawnHandle {
+    set_timer(timer, due.saturating_duration_since(Instant::now()), ctx)
+}
+
+/// Makes sure that `timer` fires at `due` or before.
+fn set_single_timer(
+    single: &mut SingleTimer<SpawnHandle>,
+    timer: Timer,
+    due: Instant,
+    ctx: &mut Ctx,
+) {
+    if !single.fires_by(due)
+        && let Some(replaced) = single.replace(due, set_timer_at(timer, due, ctx))
+    {
+        ctx.cancel_future(replaced);
+    }
+}

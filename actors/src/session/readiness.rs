@@ -1,0 +1,84 @@
+//! Responds to subscribe requests when the session has its partitions, or cannot get them.
+
+use sluice_kafka::Error;
+use sluice_kafka::member::AssignmentStatus;
+
+use super::Member;
+use super::mailbox::SessionReply;
+use super::setup::Setup;
+use crate::{Assignment, ReadySession};
+
+/// Whether a subscribe request has already got the session's partitions.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Readiness {
+    #[default]
+    NeverReady,
+    WasReady,
+}
+
+impl Readiness {
+    /// Responds to those of the waiting requests for which there is a response, and returns the others.
+    pub(super) fn respond(
+        &mut self,
+        waiters: Vec<SessionReply<ReadySession>>,
+        setup: &Setup,
+        member: &Member,
+    ) -> Vec<SessionReply<ReadySession>> {
+        let failure = self.failure(member);
+        let has_partitions = self.has_partitions(setup, member);
+        let mut still_waiting = Vec::new();
+        for waiter in waiters.into_iter().filter(|waiter| !waiter.is_closed()) {
+            let response = match &failure {
+                Some(error) => Err(error.clone()),
+                None if has_partitions => Ok(ready_session(setup, member)),
+                None if !waiter.deadline.remaining().is_zero() => {
+                    still_waiting.push(waiter);
+                    continue;
+                }
+                None if member.brokers_down || member.connection.is_none() => Err(
+                    Error::KafkaUnavailable("the group's coordinator cannot be reached".to_owned()),
+                ),
+                None => Ok(ready_session(setup, member)),
+            };
+            if response.is_ok() {
+                *self = Self::WasReady;
+            }
+            waiter.send(response.map_err(Into::into));
+        }
+        still_waiting
+    }
+
+    fn failure(self, member: &Member) -> Option<Error> {
+        if member.kafka_error.is_some() || self == Self::WasReady {
+            return member.kafka_error.clone();
+        }
+        let never_committed = member.never_committed();
+        (!never_committed.is_empty()).then_some(Error::NoCommittedOffset(never_committed))
+    }
+
+    fn has_partitions(self, setup: &Setup, member: &Member) -> bool {
+        // A new member may get its partitions only in the next rebalance, so the first subscribe
+        // waits for that. If there are more members than partitions, it may never get one.
+        let has_none = member.state.partition_states().is_empty();
+        let may_have_none = member.state.is_manual()
+            || setup.has_no_topics(member)
+            || (self == Self::WasReady && member.status == AssignmentStatus::Assigned);
+        member.is_assigned()
+            && (!has_none || may_have_none)
+            && !member.state.has_uncommitted_start()
+    }
+}
+
+/// Returns the response to a subscribe request. Its cursor has the starts of the partitions.
+fn ready_session(setup: &Setup, member: &Member) -> ReadySession {
+    // Until the start of a partition is committed, the next owner may choose another one.
+    let partitions = member.state.partition_states().iter();
+    let started = partitions.filter(|partition| !partition.start_uncommitted);
+    ReadySession {
+        assignment: Assignment {
+            assignment: started.map(|it| it.topic_partition.clone()).collect(),
+            generation: member.state.generation(),
+        },
+        cursor: setup.encode_cursor(&member.state.delivered_cursor()),
+    }
+}

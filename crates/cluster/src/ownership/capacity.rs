@@ -72,9 +72,9 @@ pub(super) async fn relieve<H: SessionHost>(core: &Arc<Core<H>>, nodes: &dyn Des
         return;
     }
     let count = if capacity.is_exceeded() { MAX_MOVES } else { 0 };
-    let idle: HashSet<_> = core.tracker().longest_idle(count).into_iter().collect();
+    let idle: HashSet<_> = core.supervisor().longest_idle(count).into_iter().collect();
     let mut sessions = core.registry.owned_by(&core.identity.node());
-    sessions.retain(|session| !core.tracker().is_paused(session.creation_stamp));
+    sessions.retain(|session| !core.supervisor().is_paused(session.creation_stamp));
     sessions.sort_by_key(|session| !idle.contains(&session.id));
     let mut moves = 0..count;
     sessions.retain(|session| core.running_session(session).is_none() || moves.next().is_some());

@@ -1,5 +1,5 @@
 //! Holds the state that all parts of this module share: the registry, the sessions on this node and
-//! their history.
+//! their supervisor.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -22,8 +22,8 @@ use super::observer::{SessionChange, SessionObserver};
 use super::placement::PendingPlacements;
 use super::session_registry::session_metadata;
 use super::session_rights;
-use super::session_tracker::SessionTracker;
 use super::subscribe::{PendingSubscribes, SubscribeEntry};
+use super::supervisor::Supervisor;
 use crate::identity::NodeIdentity;
 
 pub(super) type AuditEnd = dyn Fn(&sluice_raft::Session, Vec<sluice_types::Right>) + Send + Sync;
@@ -36,7 +36,7 @@ pub(super) struct Core<H> {
     pub(super) clock: Arc<dyn Clock>,
     /// The access rules that are in force; `None` without access control.
     pub(super) rules: watch::Receiver<Option<Arc<Rules>>>,
-    tracker: Mutex<SessionTracker>,
+    supervisor: Mutex<Supervisor>,
     pending_subscribes: PendingSubscribes,
     pub(super) waiting_requests: WaitingRequests,
     pub(super) pending_placements: PendingPlacements,
@@ -68,7 +68,7 @@ impl<H: SessionHost> Core<H> {
             host,
             clock,
             rules,
-            tracker: Mutex::default(),
+            supervisor: Mutex::default(),
             pending_subscribes: PendingSubscribes::default(),
             waiting_requests: WaitingRequests::default(),
             pending_placements: PendingPlacements::default(),
@@ -91,9 +91,9 @@ impl<H: SessionHost> Core<H> {
         self.runtime.spawn(procedure.instrument(span))
     }
 
-    /// Locks and returns the history of the sessions on this node.
-    pub(super) fn tracker(&self) -> MutexGuard<'_, SessionTracker> {
-        self.tracker.lock()
+    /// Locks and returns the supervisor of the sessions on this node.
+    pub(super) fn supervisor(&self) -> MutexGuard<'_, Supervisor> {
+        self.supervisor.lock()
     }
 
     /// Opens the session under its current epoch. Returns `None` if this epoch has already been
@@ -112,7 +112,7 @@ impl<H: SessionHost> Core<H> {
         session: &SessionView,
         admission: Option<Admission>,
     ) -> Result<Option<H::Session>, SessionError> {
-        let mut tracker = self.tracker();
+        let mut supervisor = self.supervisor();
         if self.is_stopping() {
             return Err(SessionError::ShuttingDown);
         }
@@ -122,7 +122,7 @@ impl<H: SessionHost> Core<H> {
         if !self.identity.may_open(&session.owner) {
             return Err(SessionError::NoQuorum);
         }
-        let is_takeover = tracker.may_have_been_opened(session);
+        let is_takeover = supervisor.may_have_been_opened(session);
         let headroom = Headroom {
             partitions: session.known_topics.total_partitions(),
             ..Headroom::TAKEOVER
@@ -130,7 +130,7 @@ impl<H: SessionHost> Core<H> {
         let admit = || Capacity::of_process().admit(headroom);
         let admission = admission.map_or_else(admit, Ok);
         let admission = admission.map_err(SessionError::NodeFull)?;
-        if !tracker.use_epoch(session, Instant::now()) {
+        if !supervisor.use_epoch(session, Instant::now()) {
             return Ok(None);
         }
         let request = OpenRequest {
@@ -142,7 +142,7 @@ impl<H: SessionHost> Core<H> {
             is_takeover,
         };
         let opened = self.host.open(request, admission);
-        drop(tracker);
+        drop(supervisor);
         if opened.is_ok() && session.is_active() {
             let change = if is_takeover {
                 SessionChange::Opened
@@ -171,7 +171,7 @@ impl<H: SessionHost> Core<H> {
     pub(super) fn running_session(&self, session: &Session) -> Option<H::Session> {
         let running = self.host.get(&session.id)?;
         let is_present = running.claim().epoch == session.epoch
-            && !self.tracker().has_ended(&session.id, session.epoch);
+            && !self.supervisor().has_ended(&session.id, session.epoch);
         is_present.then_some(running)
     }
 
@@ -202,7 +202,7 @@ impl<H: SessionHost> Core<H> {
         self: &Arc<Self>,
         creation_stamp: CreationStamp,
     ) -> ReconcilePause<H> {
-        self.tracker().pause_reconcile(creation_stamp);
+        self.supervisor().pause_reconcile(creation_stamp);
         ReconcilePause {
             core: self.clone(),
             creation_stamp,
@@ -212,7 +212,7 @@ impl<H: SessionHost> Core<H> {
     /// Counts a request to the session. The session does not expire as long as the returned guard
     /// exists.
     pub(super) fn begin_request(self: &Arc<Self>, session: SessionView) -> ActiveRequest<H> {
-        self.tracker().begin_request(&session, Instant::now());
+        self.supervisor().begin_request(&session, Instant::now());
         ActiveRequest {
             core: self.clone(),
             session,
@@ -255,7 +255,7 @@ impl<H: SessionHost> Core<H> {
     pub(super) fn stop(&self) {
         self.stopping.send_replace(true);
         // Waits for an opening that has the lock now. Later ones see the flag.
-        drop(self.tracker());
+        drop(self.supervisor());
         self.notify_change();
     }
 
@@ -265,12 +265,12 @@ impl<H: SessionHost> Core<H> {
     pub(super) async fn abandon(&self, deadline: Deadline) {
         // Waits for an opening that has the lock now. Later ones see that the incarnation has
         // ended.
-        drop(self.tracker());
+        drop(self.supervisor());
         let open = self.host.abandon_all(deadline).await;
         if open > 0 {
             tracing::warn!(sessions = open, "kafka consumers were not closed in time");
         }
-        self.tracker().retain(|_, _| false);
+        self.supervisor().retain(|_, _| false);
         self.notify_change();
     }
 
@@ -281,7 +281,7 @@ impl<H: SessionHost> Core<H> {
     /// Waits until no task has paused the reconciliation of a session.
     pub(super) async fn wait_for_tasks(&self) {
         let mut local_changes = self.local_changes();
-        while self.tracker().has_paused() {
+        while self.supervisor().has_paused() {
             // The sender exists as long as `self`, so this returns only after a change.
             let _ = local_changes.changed().await;
         }
@@ -301,7 +301,7 @@ pub(super) struct ReconcilePause<H: SessionHost> {
 
 impl<H: SessionHost> Drop for ReconcilePause<H> {
     fn drop(&mut self) {
-        self.core.tracker().resume_reconcile(self.creation_stamp);
+        self.core.supervisor().resume_reconcile(self.creation_stamp);
         self.core.notify_change();
     }
 }
@@ -316,7 +316,7 @@ pub(super) struct ActiveRequest<H: SessionHost> {
 impl<H: SessionHost> Drop for ActiveRequest<H> {
     fn drop(&mut self) {
         self.core
-            .tracker()
+            .supervisor()
             .end_request(&self.session, Instant::now());
     }
 }

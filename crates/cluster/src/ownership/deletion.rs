@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::core::{Core, ReconcilePause};
 use super::host::{RunningSession, SessionHost};
 use super::locate::{not_found, wait_until_owned};
-use super::session_tracker::BACKOFF;
+use super::supervisor::BACKOFF;
 use super::{Error, RoutedRequest, SessionChange};
 
 /// The maximum time for the final commit.
@@ -409,12 +409,12 @@ async fn leave_group<H: SessionHost>(
     }
     let running = core.host.get(&deleting.id).filter(|running| {
         let claim = running.claim();
-        claim.epoch <= deleting.epoch && !core.tracker().has_ended(&claim.id, claim.epoch)
+        claim.epoch <= deleting.epoch && !core.supervisor().has_ended(&claim.id, claim.epoch)
     });
     if let Some(running) = running {
         return Some(running.leave(Deadline::after(LEAVE_TIMEOUT)).await);
     }
-    let may_be_member = core.tracker().may_have_been_opened(deleting);
+    let may_be_member = core.supervisor().may_have_been_opened(deleting);
     if rejoin == RejoinToLeave::No || !may_be_member {
         return Some(true);
     }

@@ -124,7 +124,7 @@ fn start_requested_moves<H: SessionHost>(core: &Arc<Core<H>>, moves: Vec<Request
         let is_valid = |session: &SessionView| {
             session.claim() == claim
                 && core.is_ours(session)
-                && !core.tracker().is_paused(session.creation_stamp)
+                && !core.supervisor().is_paused(session.creation_stamp)
         };
         if let Some(session) = session.filter(is_valid) {
             // The handover continues when its task handle is dropped.
@@ -156,7 +156,7 @@ async fn hand_over_all<H: SessionHost>(core: &Arc<Core<H>>, destination_source: 
     let owned = core.registry.owned_by(&core.identity.node());
     let sessions: Vec<SessionView> = owned
         .into_iter()
-        .filter(|session| !core.tracker().is_paused(session.creation_stamp))
+        .filter(|session| !core.supervisor().is_paused(session.creation_stamp))
         .collect();
     if sessions.is_empty() {
         return;
@@ -252,7 +252,7 @@ async fn hand_over<H: SessionHost>(
     if session.is_active() {
         // If it is not open yet, it must not be opened after the move, when it would fence the new
         // owner. If the move fails, it gets a new epoch.
-        core.tracker().retire_epoch(session, Instant::now());
+        core.supervisor().retire_epoch(session, Instant::now());
     }
     let Some(running) = core
         .running_session(session)

@@ -5,7 +5,7 @@
 //!   requests --> subscribe, deletion, locate        reconcile <-- events of sessions,
 //!                     |        |     \            |           changes of the registry, time
 //!                     v        v      \           v
-//!                 registry <---+       +--> core: open, running, session_tracker (pure)
+//!                 registry <---+       +--> core: open, running, supervisor (pure)
 //!                                                 |
 //!                                                 v
 //!                                         host: the sessions here
@@ -29,8 +29,8 @@ mod resubscribe;
 mod routed_request;
 mod session_registry;
 mod session_rights;
-mod session_tracker;
 mod subscribe;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 
@@ -329,7 +329,7 @@ impl<H: SessionHost> Ownership<H> {
     /// Returns up to `max` sessions of this node, starting with those that have been idle the
     /// longest.
     pub fn longest_idle(&self, max: usize) -> Vec<ConsumerId> {
-        self.core.tracker().longest_idle(max)
+        self.core.supervisor().longest_idle(max)
     }
 
     /// Drops all sessions here without leaving their groups, because the incarnation that owned

@@ -19,7 +19,7 @@ use super::core::Core;
 use super::deletion::{self, DeleteReason, LEAVE_TIMEOUT};
 use super::host::{RunningSession, SessionHost};
 use super::session_rights::{CurrentRules, SessionAccess};
-use super::session_tracker::{RecoveryStep, SessionTracker};
+use super::supervisor::{Directive, Supervisor, Verdict};
 
 /// The maximum time between two comparisons.
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
@@ -82,11 +82,7 @@ fn handle_session_end<H: SessionHost>(core: &Arc<Core<H>>, event: SessionEnd) {
     let epoch = claim.epoch;
     let group = &session.spec.group_id;
     match &ended {
-        EndReason::Expired => {
-            tracing::info!(%consumer_id, %epoch, %group, "session expired");
-            deletion::spawn_deletion(core, session, DeleteReason::Expired);
-            return;
-        }
+        EndReason::Expired => tracing::info!(%consumer_id, %epoch, %group, "session expired"),
         EndReason::Panicked => tracing::error!(%consumer_id, %epoch, %group, "session panicked"),
         EndReason::Fenced => tracing::warn!(%consumer_id, %epoch, %group, "session was fenced"),
         // The session is opened again under a new lease, when the registry can be written again.
@@ -100,9 +96,16 @@ fn handle_session_end<H: SessionHost>(core: &Arc<Core<H>>, event: SessionEnd) {
             tracing::warn!(%consumer_id, %epoch, %group, %error, "session failed");
         }
     }
-    core.observe(&session, super::SessionChange::Stopped(&ended));
-    core.tracker().record_end(&session, Instant::now());
-    core.notify_change();
+    let verdict = core.supervisor().on_end(&session, &ended, Instant::now());
+    match verdict {
+        Verdict::Delete => {
+            deletion::spawn_deletion(core, session, DeleteReason::Expired);
+        }
+        Verdict::Restart => {
+            core.observe(&session, super::SessionChange::Stopped(&ended));
+            core.notify_change();
+        }
+    }
 }
 
 /// Carries out the plan. Returns the time of the next comparison if nothing changes before.
@@ -198,7 +201,7 @@ async fn reconcile<H: SessionHost>(
 
 fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> ReconcilePlan {
     // The lock ensures that every session that was opened before is in `ours`.
-    let mut tracker = core.tracker();
+    let mut supervisor = core.supervisor();
     let running = core.host.claims();
     let ours = core.registry.owned_by(&core.identity.node());
     let owner = |id: &_| {
@@ -211,7 +214,7 @@ fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> Reconci
     };
     let time = core.clock.now();
     let now = Instant::now();
-    make_plan(&ours, &running, owner, rules, time, &mut tracker, now)
+    make_plan(&ours, &running, owner, rules, time, &mut supervisor, now)
 }
 
 /// Opens sessions. Returns for how many of them the node has no capacity.
@@ -226,7 +229,7 @@ fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> usize {
             Err(SessionError::NodeFull(_)) => return sessions.len() - index,
             Err(error) => {
                 tracing::warn!(%consumer_id, %epoch, %error, "session could not be opened");
-                core.tracker().record_end(session, Instant::now());
+                core.supervisor().record_end(session, Instant::now());
             }
         }
     }
@@ -246,10 +249,10 @@ async fn renew_epochs<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>
     if let Err(error) = core.registry.propose(command).await {
         tracing::warn!(sessions = sessions.len(), %error, "sessions cannot be reopened now");
         let now = Instant::now();
-        let mut tracker = core.tracker();
+        let mut supervisor = core.supervisor();
         sessions
             .iter()
-            .for_each(|session| tracker.schedule_retry(session, now));
+            .for_each(|session| supervisor.schedule_retry(session, now));
     }
 }
 
@@ -308,23 +311,23 @@ fn make_plan(
     owner: impl Fn(&ConsumerId) -> Option<SessionOwner>,
     rules: &CurrentRules,
     time: Timestamp,
-    tracker: &mut SessionTracker,
+    supervisor: &mut Supervisor,
     now: Instant,
 ) -> ReconcilePlan {
     let running_claims: HashSet<&Claim> = running.iter().collect();
     let stamps: HashMap<_, _> = ours.iter().map(|s| (&s.id, s.creation_stamp)).collect();
-    tracker.retain(|id, creation_stamp| stamps.get(id) == Some(&creation_stamp));
+    supervisor.retain(|id, creation_stamp| stamps.get(id) == Some(&creation_stamp));
 
     let mut plan = ReconcilePlan::default();
     for session in ours {
-        if tracker.is_paused(session.creation_stamp) {
+        if supervisor.is_paused(session.creation_stamp) {
             continue;
         }
         if session.is_deleting() {
             plan.leave_group.push(session.clone());
             continue;
         }
-        if tracker.needs_rights_check(session, rules.number()) {
+        if supervisor.needs_rights_check(session, rules.number()) {
             match rules.check(session, time) {
                 SessionAccess::Denied(lost) => {
                     plan.end_denied.push((session.clone(), lost));
@@ -337,34 +340,34 @@ fn make_plan(
                 // Checked again until it is decided.
                 SessionAccess::Undecided => {}
                 SessionAccess::Observed(missing) => {
-                    tracker.mark_rights_checked(session, rules.number(), now);
+                    supervisor.mark_rights_checked(session, rules.number(), now);
                     plan.report_denied.push((session.clone(), missing));
                 }
                 SessionAccess::Allowed => {
-                    tracker.mark_rights_checked(session, rules.number(), now);
+                    supervisor.mark_rights_checked(session, rules.number(), now);
                 }
             }
         }
         let runs = running_claims.contains(&session.claim())
-            && !tracker.has_ended(&session.id, session.epoch);
+            && !supervisor.has_ended(&session.id, session.epoch);
         if runs {
-            let check_at = tracker.reset_failures(session, now);
+            let check_at = supervisor.reset_failures(session, now);
             plan.wake_at(check_at);
             continue;
         }
-        match tracker.recovery_step(session, now) {
-            RecoveryStep::Expire => plan.expire.push(session.clone()),
-            RecoveryStep::Open => plan.open.push(session.clone()),
-            RecoveryStep::Reopen => plan.reopen.push(session.clone()),
-            RecoveryStep::WaitUntil(when) => plan.wake_at(Some(when)),
+        match supervisor.directive(session, now) {
+            Directive::Expire => plan.expire.push(session.clone()),
+            Directive::Open => plan.open.push(session.clone()),
+            Directive::Reopen => plan.reopen.push(session.clone()),
+            Directive::WaitUntil(when) => plan.wake_at(Some(when)),
         }
     }
     let unknown = running.iter().filter(|claim| owner(&claim.id).is_none());
-    let (close_unknown, check_at) = tracker.take_unknown_claims(unknown.cloned().collect(), now);
+    let (close_unknown, check_at) = supervisor.take_unknown_claims(unknown.cloned().collect(), now);
     plan.close_unknown = close_unknown;
     let is_moved = |claim: &&Claim| match owner(&claim.id) {
         Some(SessionOwner::Remote(creation_stamp, epoch)) => {
-            claim.epoch < epoch && !tracker.is_paused(creation_stamp)
+            claim.epoch < epoch && !supervisor.is_paused(creation_stamp)
         }
         Some(SessionOwner::Local) | None => false,
     };

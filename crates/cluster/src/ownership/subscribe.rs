@@ -20,7 +20,7 @@ use super::host::{RunningSession, SessionHost};
 use super::locate::{LocalSession, locate, wait_for_move};
 use super::placement::Turn;
 use super::routed_request::RequestWatch;
-use super::session_tracker::BACKOFF;
+use super::supervisor::BACKOFF;
 use super::{Error, RoutedRequest, SubscribeResult, deletion};
 
 /// The time limits of a subscribe request.
@@ -451,7 +451,7 @@ impl<H: SessionHost> SubscribeCall<H> {
         reconcile_pause: ReconcilePause<H>,
     ) -> CreateOutcome<H> {
         self.core
-            .tracker()
+            .supervisor()
             .mark_created_here(&session, Instant::now());
         CreateOutcome::New(session, reconcile_pause)
     }

@@ -1,8 +1,13 @@
-//! Records the history of the sessions on this node: when they were opened, failed and got
-//! requests, and when to open them again.
+//! Decides when the actor of a session is started, and when it is restarted after it has ended.
 //!
-//! This is pure code: times are arguments. An epoch never occurs twice for one id. So entries of an
-//! earlier session with the same id never match a later one.
+//! The strategy is one-for-one: an actor that panics or fails is replaced by a new one, and no other
+//! session notices. The new actor gets nothing from the old one. It is built from the registry, under
+//! a new epoch, so that whatever the old one had begun to write there has no effect. The supervisor
+//! never gives up, but a session also expires while it waits for its restart.
+//!
+//! This is pure code: times are arguments. The reconcile loop reports the ends of actors, asks for a
+//! [`Directive`] for each session without one, and carries it out. An epoch never occurs twice for one
+//! id, so the history of an earlier session with the same id never matches a later one.
 //!
 //! ```text
 //!  opened ---- failed ---- opened again ---- failed ---- opened again ...   one minute without
@@ -14,6 +19,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use sluice_actors::EndReason;
 use sluice_raft::Session;
 use sluice_runtime::Backoff;
 use sluice_types::{Claim, ConsumerId, CreationStamp, Epoch};
@@ -23,24 +29,49 @@ use tokio::time::Instant;
 pub(super) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
-/// How long a session must run before its earlier failures are forgotten.
-const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-
 /// How long a session may continue to run after the registry has removed it.
 const UNKNOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The history of all sessions on this node.
+/// The rule for how soon an actor that has ended is restarted.
+#[derive(Debug)]
+struct RestartPolicy {
+    /// The delay, which grows with each failure in a row.
+    backoff: Backoff,
+    /// How long an actor must run before the earlier failures of its session are forgotten.
+    healthy_after: Duration,
+}
+
+impl Default for RestartPolicy {
+    fn default() -> Self {
+        Self {
+            backoff: BACKOFF,
+            healthy_after: Duration::from_secs(60),
+        }
+    }
+}
+
+/// What becomes of a session whose actor has reported its end.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Delete,
+    /// It gets a new actor when its [`Directive`] says so.
+    Restart,
+}
+
+/// The supervisor of the session actors on this node.
 #[derive(Debug, Default)]
-pub(super) struct SessionTracker {
-    sessions: HashMap<ConsumerId, TrackedSession>,
+pub(super) struct Supervisor {
+    policy: RestartPolicy,
+    children: HashMap<ConsumerId, Child>,
     pauses: HashMap<CreationStamp, usize>,
     /// The times at which to close sessions that run here but are not in the registry. `None` if
     /// this has been started.
     unknown_claims: HashMap<Claim, Option<Instant>>,
 }
 
+/// The history of one session on this node.
 #[derive(Debug)]
-struct TrackedSession {
+struct Child {
     creation_stamp: CreationStamp,
     is_created_here: bool,
     used_epoch: Option<Epoch>,
@@ -60,7 +91,7 @@ struct TrackedSession {
 
 /// The next step for a session that should run on this node, but does not.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RecoveryStep {
+pub(super) enum Directive {
     /// Delete the session, because it has expired.
     Expire,
     /// Open the session under its current epoch, which has not been used.
@@ -71,7 +102,7 @@ pub(super) enum RecoveryStep {
     WaitUntil(Instant),
 }
 
-impl SessionTracker {
+impl Supervisor {
     /// Pauses reconciliation for this session. Each call needs a call of `resume_reconcile`.
     pub(super) fn pause_reconcile(&mut self, creation_stamp: CreationStamp) {
         *self.pauses.entry(creation_stamp).or_default() += 1;
@@ -126,38 +157,58 @@ impl SessionTracker {
     /// Marks the epoch of the session as used. Returns `false` if this epoch or a later one was
     /// already used. If it returns `true`, the caller opens the session.
     pub(super) fn use_epoch(&mut self, session: &Session, now: Instant) -> bool {
-        let tracked = self.tracked_session(session, now);
-        if tracked.used_epoch >= Some(session.epoch) {
+        let child = self.child(session, now);
+        if child.used_epoch >= Some(session.epoch) {
             return false;
         }
-        tracked.used_epoch = Some(session.epoch);
-        tracked.opened_at = Some(now);
+        child.used_epoch = Some(session.epoch);
+        child.opened_at = Some(now);
         true
     }
 
     /// Marks the epoch of the session as used, without opening the session.
     pub(super) fn retire_epoch(&mut self, session: &Session, now: Instant) {
-        let tracked = self.tracked_session(session, now);
-        tracked.used_epoch = tracked.used_epoch.max(Some(session.epoch));
+        let child = self.child(session, now);
+        child.used_epoch = child.used_epoch.max(Some(session.epoch));
     }
 
     /// Records that this process created the session, and so knows whether it was ever opened.
     pub(super) fn mark_created_here(&mut self, session: &Session, now: Instant) {
-        self.tracked_session(session, now).is_created_here = true;
+        self.child(session, now).is_created_here = true;
     }
 
     /// Returns whether the session may have been opened, here or by an earlier owner.
     pub(super) fn may_have_been_opened(&self, session: &Session) -> bool {
-        let tracked = self.sessions.get(&session.id);
-        let tracked = tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp);
-        tracked.is_none_or(|tracked| tracked.used_epoch.is_some() || !tracked.is_created_here)
+        let child = self.children.get(&session.id);
+        let child = child.filter(|child| child.creation_stamp == session.creation_stamp);
+        child.is_none_or(|child| child.used_epoch.is_some() || !child.is_created_here)
     }
 
     /// Returns whether the session that ran under this epoch has ended.
     pub(super) fn has_ended(&self, id: &ConsumerId, epoch: Epoch) -> bool {
-        self.sessions
+        self.children
             .get(id)
-            .is_some_and(|tracked| tracked.ended_epoch >= Some(epoch))
+            .is_some_and(|child| child.ended_epoch >= Some(epoch))
+    }
+
+    /// Decides about a session whose actor has ended without a request of the node.
+    pub(super) fn on_end(
+        &mut self,
+        session: &Session,
+        reason: &EndReason,
+        now: Instant,
+    ) -> Verdict {
+        match reason {
+            EndReason::Expired => Verdict::Delete,
+            EndReason::Panicked
+            | EndReason::Fenced
+            | EndReason::LeaseLost
+            | EndReason::TopicRecreated
+            | EndReason::Failed(_) => {
+                self.record_end(session, now);
+                Verdict::Restart
+            }
+        }
     }
 
     /// Records that the session ended under its current epoch, although it should run.
@@ -167,47 +218,47 @@ impl SessionTracker {
         }
         self.reset_failures(session, now);
         self.retire_epoch(session, now);
-        self.tracked_session(session, now).ended_epoch = Some(session.epoch);
+        self.child(session, now).ended_epoch = Some(session.epoch);
         self.schedule_retry(session, now);
     }
 
     /// Records that the session could not be opened or could not get a new epoch, and sets the time
     /// of the next attempt.
     pub(super) fn schedule_retry(&mut self, session: &Session, now: Instant) {
-        let tracked = self.tracked_session(session, now);
-        tracked.failures = tracked.failures.saturating_add(1);
-        tracked.retry_at = now + BACKOFF.jittered_delay(tracked.failures);
+        let backoff = self.policy.backoff;
+        let child = self.child(session, now);
+        child.failures = child.failures.saturating_add(1);
+        child.retry_at = now + backoff.jittered_delay(child.failures);
     }
 
     /// Records that a request has started.
     pub(super) fn begin_request(&mut self, session: &Session, now: Instant) {
-        self.tracked_session(session, now).active_requests += 1;
+        self.child(session, now).active_requests += 1;
     }
 
     /// Records that a request has ended.
     pub(super) fn end_request(&mut self, session: &Session, now: Instant) {
-        let tracked = self.sessions.get_mut(&session.id);
-        if let Some(tracked) =
-            tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp)
-        {
-            tracked.active_requests = tracked.active_requests.saturating_sub(1);
-            tracked.last_request_at = now;
+        let child = self.children.get_mut(&session.id);
+        if let Some(child) = child.filter(|child| child.creation_stamp == session.creation_stamp) {
+            child.active_requests = child.active_requests.saturating_sub(1);
+            child.last_request_at = now;
         }
     }
 
     /// Resets the failures of a session that has run long enough. Returns the time of the next
     /// check if it has failures left.
     pub(super) fn reset_failures(&mut self, session: &Session, now: Instant) -> Option<Instant> {
-        let tracked = self.tracked_session(session, now);
-        let has_ended = tracked.ended_epoch >= tracked.used_epoch;
-        if tracked.failures == 0 || has_ended {
+        let healthy_after = self.policy.healthy_after;
+        let child = self.child(session, now);
+        let has_ended = child.ended_epoch >= child.used_epoch;
+        if child.failures == 0 || has_ended {
             return None;
         }
-        let reset_at = tracked.opened_at? + HEALTHY_AFTER;
+        let reset_at = child.opened_at? + healthy_after;
         if now < reset_at {
             return Some(reset_at);
         }
-        tracked.failures = 0;
+        child.failures = 0;
         None
     }
 
@@ -215,55 +266,55 @@ impl SessionTracker {
     ///
     /// The session may have ended before the event of its end arrives. The end is recorded here in
     /// this case, because otherwise the session would be opened again without a backoff.
-    pub(super) fn recovery_step(&mut self, session: &Session, now: Instant) -> RecoveryStep {
-        let is_used = self.tracked_session(session, now).used_epoch >= Some(session.epoch);
+    pub(super) fn directive(&mut self, session: &Session, now: Instant) -> Directive {
+        let is_used = self.child(session, now).used_epoch >= Some(session.epoch);
         if is_used {
             self.record_end(session, now);
         }
-        let tracked = self.tracked_session(session, now);
+        let child = self.child(session, now);
         // The session timeout starts when the session is first opened here. Before that, no request
         // can reach it.
-        let may_expire = tracked.active_requests == 0 && tracked.opened_at.is_some();
-        let expires_at = may_expire.then(|| tracked.last_request_at + session.spec.session_timeout);
+        let may_expire = child.active_requests == 0 && child.opened_at.is_some();
+        let expires_at = may_expire.then(|| child.last_request_at + session.spec.session_timeout);
         if expires_at.is_some_and(|expires_at| expires_at <= now) {
-            return RecoveryStep::Expire;
+            return Directive::Expire;
         }
-        if now < tracked.retry_at {
-            return RecoveryStep::WaitUntil(
-                expires_at.map_or(tracked.retry_at, |at| at.min(tracked.retry_at)),
+        if now < child.retry_at {
+            return Directive::WaitUntil(
+                expires_at.map_or(child.retry_at, |at| at.min(child.retry_at)),
             );
         }
         if is_used {
-            RecoveryStep::Reopen
+            Directive::Reopen
         } else {
-            RecoveryStep::Open
+            Directive::Open
         }
     }
 
     /// Returns whether the rights of the session must be checked, because there are new access
     /// rules or the session reads other topics.
     pub(super) fn needs_rights_check(&self, session: &Session, rules: u64) -> bool {
-        let tracked = self.sessions.get(&session.id);
-        let tracked = tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp);
+        let child = self.children.get(&session.id);
+        let child = child.filter(|child| child.creation_stamp == session.creation_stamp);
         let check = Some((rules, session.epoch, session.assignment_revision()));
-        tracked.is_none_or(|tracked| tracked.checked_rights != check)
+        child.is_none_or(|child| child.checked_rights != check)
     }
 
     /// Records that the rights of the session were checked.
     pub(super) fn mark_rights_checked(&mut self, session: &Session, rules: u64, now: Instant) {
         let check = Some((rules, session.epoch, session.assignment_revision()));
-        self.tracked_session(session, now).checked_rights = check;
+        self.child(session, now).checked_rights = check;
     }
 
     /// Returns up to `max` sessions without active requests, starting with those that have been
     /// idle the longest.
     pub(super) fn longest_idle(&self, max: usize) -> Vec<ConsumerId> {
         let idle = self
-            .sessions
+            .children
             .iter()
-            .filter(|(_, tracked)| tracked.active_requests == 0);
+            .filter(|(_, child)| child.active_requests == 0);
         let mut idle: Vec<_> = idle
-            .map(|(id, tracked)| (tracked.last_request_at, id))
+            .map(|(id, child)| (child.last_request_at, id))
             .collect();
         idle.sort_unstable();
         let idlest = idle.into_iter().take(max);
@@ -272,12 +323,12 @@ impl SessionTracker {
 
     /// Removes the history of sessions that this node no longer owns.
     pub(super) fn retain(&mut self, is_ours: impl Fn(&ConsumerId, CreationStamp) -> bool) {
-        self.sessions
-            .retain(|id, tracked| is_ours(id, tracked.creation_stamp));
+        self.children
+            .retain(|id, child| is_ours(id, child.creation_stamp));
     }
 
-    fn tracked_session(&mut self, session: &Session, now: Instant) -> &mut TrackedSession {
-        let fresh = || TrackedSession {
+    fn child(&mut self, session: &Session, now: Instant) -> &mut Child {
+        let fresh = || Child {
             creation_stamp: session.creation_stamp,
             is_created_here: false,
             used_epoch: None,
@@ -289,14 +340,14 @@ impl SessionTracker {
             last_request_at: now,
             checked_rights: None,
         };
-        let tracked = self
-            .sessions
+        let child = self
+            .children
             .entry(session.id.clone())
             .or_insert_with(fresh);
-        if tracked.creation_stamp != session.creation_stamp {
-            *tracked = fresh();
+        if child.creation_stamp != session.creation_stamp {
+            *child = fresh();
         }
-        tracked
+        child
     }
 }
 

@@ -22,11 +22,12 @@
 //!
 //! An operation is declared once, with `operation!`: method, path, access, effect and errors. Below
 //! that stand the structs of its request and its response, which also yield its part of the OpenAPI
-//! document; then the rights that it needs (`Input`), and its handler. A new field is one field in
-//! such a struct: see `crates/http/src/input/fields.rs`.
+//! document; then the rights that it needs (`Input`), and its handler. If only one node can
+//! serve it, the handler makes an `OwnerCall`, which `PEER_ROUTES` lists. A new field is one field
+//! in such a struct: see `crates/http/src/input/fields.rs`.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
-//! `APIS` and `PEER_APIS`.
+//! `APIS` and `PEER_ROUTES`.
 
 #![forbid(unsafe_code)]
 
@@ -60,7 +61,7 @@ use std::sync::Arc;
 
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::openapi::{Document, create_document};
-use sluice_http::peer::PeerService;
+use sluice_http::peer::{PeerRoute, PeerService};
 use sluice_http::route::PortKind;
 use sluice_http::service::{PortHandler, PortService};
 use sluice_http::state::AppState;
@@ -89,13 +90,14 @@ static APIS: &[&ApiDefinition] = &[
     &docs::API,
 ];
 
-/// What the port for other nodes has besides the routes that are served at an owner.
-static PEER_APIS: &[&ApiDefinition] = &[
-    &sessions::PEER_API,
-    &produce::PEER_API,
-    &queues::PEER_API,
-    &rest_proxy::PEER_API,
-    &admin::PEER_API,
+/// The calls and queries that other nodes can send.
+static PEER_ROUTES: &[&[PeerRoute]] = &[
+    sessions::PEER_ROUTES,
+    produce::PEER_ROUTES,
+    queues::PEER_ROUTES,
+    one_call::PEER_ROUTES,
+    rest_proxy::PEER_ROUTES,
+    admin::PEER_ROUTES,
 ];
 
 /// Returns the handler of a port for clients or operators.
@@ -111,7 +113,7 @@ pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
 
 /// Returns the service of the port for other nodes.
 pub fn peer_service(state: &Arc<AppState>) -> Rc<PeerService> {
-    PeerService::new(state, APIS.iter().chain(PEER_APIS).copied())
+    PeerService::new(state, PEER_ROUTES.concat().into_iter())
 }
 
 /// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need

@@ -4,7 +4,9 @@ pub(crate) use deserr::Deserr;
 pub(crate) use serde::{Deserialize, Serialize};
 pub(crate) use serde_json::{Value, json};
 pub(crate) use sluice_access_rules::RequiredRights;
-pub(crate) use sluice_cluster::operations::{RequestStep, TimeLimit};
+pub(crate) use sluice_cluster::operations::{
+    Call, CallError, Effect, Here, Located, OwnerCall, Payload, Recipient, RequestStep, TimeLimit,
+};
 pub(crate) use sluice_cluster::ownership::LocalSession;
 pub(crate) use sluice_http::api_definition::{ApiDefinition, Dialect};
 pub(crate) use sluice_http::api_types::*;
@@ -14,16 +16,18 @@ pub(crate) use sluice_http::input::{
     ApiFilter, FieldErrors, Fields, FilterParameters, RequestType, must_be,
 };
 pub(crate) use sluice_http::overload::Work;
-pub(crate) use sluice_http::reply::{JSON, Reply};
+pub(crate) use sluice_http::peer::PeerRoute;
+pub(crate) use sluice_http::reply::{JSON, Reply, json_payload};
 pub(crate) use sluice_http::request::context::RequestContext;
-pub(crate) use sluice_http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, PortKind};
-pub(crate) use sluice_http::routing::{
-    HandlerError, Input, NoParameters, RoutedInput, serve_at_owner, serve_here,
+pub(crate) use sluice_http::route::{
+    Activity, BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, PortKind, WhenBusy,
 };
+pub(crate) use sluice_http::routing::{Input, NoParameters, serve_here, serve_routed};
 pub(crate) use sluice_http::state::AppState;
 pub(crate) use sluice_http::{choice, inline_schema, operation, query_route};
 pub(crate) use sluice_runtime::Reservation;
 pub(crate) use sluice_runtime::telemetry::traces::TraceSpan;
+pub(crate) use sluice_services::Services;
 pub(crate) use sluice_types::{
     ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, QueueName,
     ReadFilter, Timestamp, TopicName, TopicPartition,

@@ -5,9 +5,9 @@ use sluice_admission::audit::AuditedAction;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::error::Code;
 use sluice_http::openapi::{INLINE, create_document};
-use sluice_http::route::{Effect, PortKind, Route, RouteAccess, Served, WhenBusy};
+use sluice_http::route::{Effect, PortKind, Route, RouteAccess, WhenBusy};
 
-use super::{APIS, openapi_document};
+use super::{APIS, PEER_ROUTES, openapi_document};
 
 fn routes_of_port(port: PortKind) -> impl Iterator<Item = &'static Route> {
     let apis = APIS.iter().filter(move |api| api.is_on_port(port));
@@ -199,13 +199,10 @@ fn only_routes_that_end_work_are_exempt_from_refusals() {
 }
 
 #[test]
-fn the_internal_port_has_only_routes_that_are_forwarded() {
-    let forwarded =
-        routes_of_port(PortKind::Client).filter(|route| route.served == Served::AtOwner);
-    let paths: Vec<_> = forwarded.map(|route| route.path).collect();
-    assert!(paths.contains(&"/api/consumers/{id}/commit"));
-    for path in ["/produce", "/api/topics/{topic}/stream", "/api/tickets"] {
-        assert!(!paths.contains(&path), "{path}");
+fn every_call_between_nodes_has_its_own_name() {
+    let mut names = std::collections::HashSet::new();
+    for route in PEER_ROUTES.concat() {
+        assert!(names.insert(route.name), "{}", route.name);
     }
 }
 

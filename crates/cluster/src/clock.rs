@@ -32,7 +32,7 @@ impl ClockQuery {
 }
 
 impl PeerCall for ClockQuery {
-    const PATH: &'static str = "/calls/clock";
+    const NAME: &'static str = "clock";
 
     type Response = Timestamp;
 }

@@ -37,7 +37,7 @@ const MAX_IDS: usize = 1024;
 pub struct UsedIdNotice(NodeId, UsedId);
 
 impl PeerCall for UsedIdNotice {
-    const PATH: &'static str = "/calls/used-transactional-id";
+    const NAME: &'static str = "used-transactional-id";
 
     type Response = ();
 }

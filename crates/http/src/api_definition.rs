@@ -70,9 +70,6 @@ impl ApiDefinition {
         }
     }
 
-    /// The base for the routes of an API that only other nodes use.
-    pub const FOR_PEERS: Self = Self::new(&[], "", &[]);
-
     pub fn is_on_port(&self, port: PortKind) -> bool {
         self.ports.contains(&port)
     }

@@ -253,8 +253,11 @@ impl PortService {
         );
         request.dialect = dialect;
         request.port = port;
-        request.permit = permit;
-        request.connection = received.connection.cloned();
+        if port == PortKind::Admin || route.access == RouteAccess::Public {
+            request.gate.never_wait();
+        }
+        request.gate.permit = permit;
+        request.gate.connection = received.connection.cloned();
         request.details = record.details();
         let reply = (route.handler)(request).await.map_err(problem_reply)?;
         Ok(match accepted.filter(|_| reply.code.is_none()) {
@@ -353,20 +356,17 @@ async fn admit_caller(
 }
 
 /// Runs the work, and turns a panic into an internal error.
-pub(crate) async fn catch_panic<T>(
+async fn catch_panic<T>(
     work: impl Future<Output = Result<T, Box<Reply>>>,
     dialect: &Dialect,
 ) -> Result<T, Box<Reply>> {
     AssertUnwindSafe(work)
         .catch_unwind()
         .await
-        .unwrap_or_else(|panic| {
-            let cause = format!("a handler panicked: {}", panic_message(&*panic));
-            Err(problem_reply(Problem::internal(cause), dialect))
-        })
+        .unwrap_or_else(|panic| Err(problem_reply(panic_problem(&*panic), dialect)))
 }
 
-pub(crate) fn problem_reply(problem: Problem, dialect: &Dialect) -> Box<Reply> {
+fn problem_reply(problem: Problem, dialect: &Dialect) -> Box<Reply> {
     log_problem(&problem);
     Box::new(Reply::problem(&problem, dialect))
 }
@@ -404,10 +404,11 @@ pub(crate) fn log_problem(problem: &Problem) {
     }
 }
 
-fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_problem(panic: &(dyn std::any::Any + Send)) -> Problem {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "without a message".to_owned())
+    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+    let message = text.as_deref().unwrap_or("without a message");
+    Problem::internal(format!("a handler panicked: {message}"))
 }
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ fn merge(alerts: impl IntoIterator<Item = Alert>) -> Vec<Alert> {
 pub struct AlertsQuery;
 
 impl PeerCall for AlertsQuery {
-    const PATH: &'static str = "/calls/alerts";
+    const NAME: &'static str = "alerts";
 
     type Response = Option<Vec<Alert>>;
 }

@@ -28,7 +28,7 @@ pub enum Backlog {
 }
 
 impl PeerCall for Backlog {
-    const PATH: &'static str = "/calls/backlog";
+    const NAME: &'static str = "backlog";
 
     type Response = Vec<BacklogSample>;
 }

@@ -17,7 +17,7 @@ pub struct ClientRequests {
     /// The client's IP address. Behind a load balancer, set `http.trusted_proxies`.
     #[schema(value_type = Option<String>, required)]
     pub address: Option<IpAddr>,
-    /// The last segment of the path, such as `consume` or `commit`.
+    /// The kind of request, such as `consume` or `commit`.
     pub request: String,
     /// The error code; `null` if they have succeeded.
     #[schema(required)]

@@ -38,7 +38,7 @@ pub enum EventsQuery {
 }
 
 impl PeerCall for EventsQuery {
-    const PATH: &'static str = "/calls/events";
+    const NAME: &'static str = "events";
 
     type Response = EventBatch;
 }
@@ -48,7 +48,7 @@ impl PeerCall for EventsQuery {
 pub struct LagsQuery;
 
 impl PeerCall for LagsQuery {
-    const PATH: &'static str = "/calls/lags";
+    const NAME: &'static str = "lags";
 
     type Response = Option<Arc<Measurement<GroupLags>>>;
 }

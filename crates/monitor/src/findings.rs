@@ -21,7 +21,7 @@ use crate::{Alert, AlertKind, Backlog, BacklogSample, Monitor, Severity, millis}
 pub struct FindingsQuery;
 
 impl PeerCall for FindingsQuery {
-    const PATH: &'static str = "/calls/findings";
+    const NAME: &'static str = "findings";
 
     type Response = Findings;
 }

@@ -35,7 +35,7 @@ pub struct QueueRate {
 pub struct QueueRatesQuery;
 
 impl PeerCall for QueueRatesQuery {
-    const PATH: &'static str = "/calls/queue-rates";
+    const NAME: &'static str = "queue-rates";
 
     type Response = BTreeMap<QueueName, QueueRate>;
 }
@@ -45,7 +45,7 @@ impl PeerCall for QueueRatesQuery {
 pub struct QueueRateHistoryQuery(pub QueueName);
 
 impl PeerCall for QueueRateHistoryQuery {
-    const PATH: &'static str = "/calls/queue-rate-history";
+    const NAME: &'static str = "queue-rate-history";
 
     type Response = Vec<QueueRate>;
 }

@@ -63,7 +63,7 @@ pub type PushStatuses = BTreeMap<QueueName, PushStatus>;
 pub struct PushQuery(pub Option<QueueName>);
 
 impl PeerCall for PushQuery {
-    const PATH: &'static str = "/calls/push-status";
+    const NAME: &'static str = "push-status";
 
     type Response = PushStatuses;
 }

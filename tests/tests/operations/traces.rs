@@ -186,7 +186,7 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     );
     let consume = "POST /api/consumers/{id}/consume";
     let spans = collector
-        .path(4, &[consume, "POST /calls/consume", "poll"])
+        .path(4, &[consume, "call session/consume", "poll"])
         .await;
     assert_eq!(spans[1].links, [&*send.id]);
 
@@ -198,7 +198,7 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     let path = format!("{}/receive", queue.path());
     post(&entry, &path, sampled(5), body).await;
     let receive = "POST /api/queues/{queue}/receive";
-    let spans = collector.path(5, &[receive, receive]).await;
+    let spans = collector.path(5, &[receive, "call queue/receive"]).await;
     assert_eq!(spans[1].links, [&*send.id]);
 
     let records = json!({"writer": id, "sequence": 1, "records": [{"topic": topic, "value": 6}]});

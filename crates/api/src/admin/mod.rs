@@ -13,7 +13,7 @@ mod sessions;
 mod streams;
 
 use sluice_cluster::group_move::LostCommitsQuery;
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::operations::{OperatorSeek, PeerCall};
 use sluice_http::peer::AccessRulesQuery;
 use sluice_monitor::{
     AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, QueueRateHistoryQuery,
@@ -49,24 +49,21 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     ],
 };
 
-pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
-    routes: &[
-        &sluice_http::routing::SEEK_ROUTE,
-        query_route!(LostCommitsQuery, |state, it| it.respond(&state.kafka)),
-        query_route!(streams::StreamsQuery, streams::node_streams),
-        query_route!(sessions::SessionsQuery, sessions::live_sessions),
-        query_route!(sessions::SessionQuery, sessions::session_detail),
-        query_route!(AccessRulesQuery, nodes::access_rules),
-        query_route!(EventsQuery, |state, it| state.monitor.event_batch(*it)),
-        query_route!(AlertsQuery, alerts::of_node),
-        query_route!(Backlog, alerts::samples),
-        query_route!(QueueRateHistoryQuery, alerts::queue_rates),
-        query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
-        query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
-        query_route!(QueueRatesQuery, |state, _| state.monitor.queue_rates()),
-    ],
-    ..ApiDefinition::FOR_PEERS
-};
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
+    PeerRoute::call::<OperatorSeek>(WhenBusy::Acknowledge),
+    query_route!(LostCommitsQuery, |state, it| it.respond(&state.kafka)),
+    query_route!(streams::StreamsQuery, streams::node_streams),
+    query_route!(sessions::SessionsQuery, sessions::live_sessions),
+    query_route!(sessions::SessionQuery, sessions::session_detail),
+    query_route!(AccessRulesQuery, nodes::access_rules),
+    query_route!(EventsQuery, |state, it| state.monitor.event_batch(*it)),
+    query_route!(AlertsQuery, alerts::of_node),
+    query_route!(Backlog, alerts::samples),
+    query_route!(QueueRateHistoryQuery, alerts::queue_rates),
+    query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
+    query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
+    query_route!(QueueRatesQuery, |state, _| state.monitor.queue_rates()),
+];
 
 /// Sends a query to all nodes, also to this one. Returns their responses, and the silent nodes.
 pub(crate) async fn ask_all<Q: PeerCall>(

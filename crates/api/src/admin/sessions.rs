@@ -7,12 +7,12 @@ use serde::Deserialize;
 use sluice_cluster::operations::PeerCall;
 use sluice_cluster::ownership::{DeleteReason, Error};
 use sluice_monitor::{Cause, Event, LiveSession, SessionDetail};
-use sluice_raft::{Session, SessionView};
-use sluice_types::AdminRight;
+use sluice_raft::Session;
 
 use super::session_response::{ConsumerList, InspectedConsumer, ListedConsumer};
 use super::{ListLimit, PageNumber, Query, ask_all, is_selected};
 use crate::prelude::*;
+use crate::sessions::{SessionToDelete, delete};
 
 /// The most events in the response about a session.
 const MAX_EVENTS: usize = 100;
@@ -113,7 +113,7 @@ pub(super) struct NodeSessions {
 pub(super) struct SessionsQuery;
 
 impl PeerCall for SessionsQuery {
-    const PATH: &'static str = "/calls/sessions";
+    const NAME: &'static str = "sessions";
 
     type Response = NodeSessions;
 }
@@ -129,7 +129,7 @@ pub(super) fn live_sessions(state: &AppState, _: &SessionsQuery) -> NodeSessions
 pub(super) struct SessionQuery(ConsumerId);
 
 impl PeerCall for SessionQuery {
-    const PATH: &'static str = "/calls/session";
+    const NAME: &'static str = "session";
 
     type Response = Option<SessionDetail>;
 }
@@ -229,29 +229,21 @@ operation! {
 }
 
 /// The session in the path. Unlike clients, operators can name the shared ones of `POST /consume`.
-#[derive(Serialize, Deserialize)]
-struct AnySession<const WRITE: bool>(ConsumerId);
+struct AnySession(ConsumerId);
 
-impl<const WRITE: bool> Input for AnySession<WRITE> {
+impl Input for AnySession {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.check_no_query()?;
         let id = request.path_param("id").parse();
         Ok(Self(id.map_err(|_| Error::ConsumerNotFound)?))
     }
 
-    /// The owner of the session checks this too.
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            admin: WRITE.then_some(AdminRight::Write),
-            ..RequiredRights::default()
-        }
+        RequiredRights::default()
     }
 }
 
-async fn inspect(
-    request: &RequestContext,
-    AnySession(id): AnySession<false>,
-) -> Result<Reply, Problem> {
+async fn inspect(request: &RequestContext, AnySession(id): AnySession) -> Result<Reply, Problem> {
     let monitor = &request.state().monitor;
     let session = monitor.registry().lookup(&id).filter(|it| it.is_active());
     let (events, _) = monitor
@@ -284,8 +276,7 @@ operation! {
     ///
     /// Its client then gets 404 `consumer_not_found` with the reason `operator`, and can subscribe
     /// again.
-    END: POST "/api/consumers/{id}/end" => serve_at_owner(end),
-    served: AtOwner,
+    END: POST "/api/consumers/{id}/end" => serve_routed(end),
     access: Admin(Write),
     effect: Delete,
     audit: Delete,
@@ -299,24 +290,15 @@ operation! {
     }
 }
 
-impl RoutedInput for AnySession<true> {
-    type Target = SessionView;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let deadline = request.times().work_deadline;
-        let routed = request.routed().for_operator();
-        let ownership = &request.state().ownership;
-        ownership.find_to_delete(&self.0, deadline, &routed).await
-    }
-}
-
-async fn end(
-    request: &RequestContext,
-    _: &AnySession<true>,
-    session: &SessionView,
-) -> Result<Reply, HandlerError> {
+async fn end(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let AnySession(id) = AnySession::parse(request).await?;
     let operator = request.caller().principal().map(|it| it.name.clone());
-    crate::sessions::delete(request, session, DeleteReason::Operator(operator)).await
+    delete(
+        request,
+        SessionToDelete::Any(id),
+        DeleteReason::Operator(operator),
+    )
+    .await
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(super) struct StreamsQuery {
 }
 
 impl PeerCall for StreamsQuery {
-    const PATH: &'static str = "/calls/streams";
+    const NAME: &'static str = "streams";
 
     type Response = (Vec<ListedStream>, usize);
 }

@@ -7,6 +7,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_access_rules::Caller;
 use sluice_actors::{PollRequest, ResumeFrom, SharedPoll};
 use sluice_cluster::operations::MAX_JOIN_TIME;
 use sluice_cluster::ownership::Error;
@@ -33,8 +34,7 @@ operation! {
     ///
     /// Messages are committed within a second after their delivery, and are lost if the client fails
     /// while it processes them. To lose none, receive them from a queue.
-    CONSUME: POST "/consume" => serve_at_owner(consume),
-    served: AtOwner,
+    CONSUME: POST "/consume" => serve_routed(consume),
     effect: Poll,
     audit: Consume,
     when_busy: Refuse(Poll),
@@ -166,84 +166,57 @@ const IDLE_GAP: Duration = Duration::from_millis(100);
 /// The most bytes of keys, values and headers in a response.
 const MAX_RESPONSE_BYTES: NonZeroU64 = NonZeroU64::new(16 * 1024 * 1024).expect("not zero");
 
-/// A `POST /consume` request, with the session that it shares with other requests.
+async fn consume(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let body = request.read_required_json().await?;
+    let parameters = ConsumeParameters::parse(body, request.query_errors())?;
+    let session = SharedSession::new(&parameters, request.state(), request.caller());
+    Ok(request.call_owner(session, parameters).await?.into())
+}
+
+/// The session that a `POST /consume` request shares with others.
 #[derive(Serialize, Deserialize)]
-struct ConsumeOnce {
-    parameters: ConsumeParameters,
+pub(super) struct SharedSession {
     id: ConsumerId,
     spec: SessionSpec,
 }
 
-impl ConsumeOnce {
-    fn new(parameters: ConsumeParameters, request: &RequestContext) -> Self {
-        let (id, mut spec) = shared_session(
-            &parameters,
-            &request.caller().kafka_identity(),
-            request.state().config.kafka.assignment_strategy,
-        );
+impl SharedSession {
+    fn new(parameters: &ConsumeParameters, node: &Services, caller: &Caller) -> Self {
+        let strategy = node.config.kafka.assignment_strategy;
+        let (id, mut spec) = shared_session(parameters, &caller.kafka_identity(), strategy);
         // If this call creates the session, it counts in the limit of its principal.
-        spec.principal = request.caller().principal().cloned();
-        Self {
-            parameters,
-            id,
-            spec,
-        }
+        spec.principal = caller.principal().cloned();
+        Self { id, spec }
     }
 }
 
-impl Input for ConsumeOnce {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_required_json().await?;
-        let parameters = ConsumeParameters::parse(body, request.query_errors())?;
-        let input = Self::new(parameters, request);
-        request.set_consumer_id(input.id.clone());
-        Ok(input)
-    }
+impl Recipient for SharedSession {
+    const COUNTS_REQUESTS: bool = true;
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        if self.parameters.format.needs_schemas() && !request.state().kafka.has_schema_registry() {
-            return Err(schema_registry_not_configured());
-        }
-        Span::current().record("group", self.parameters.group_id.as_str());
-        if request.routed().is_forwarded() {
-            // This node's rules may give the caller another Kafka user, and with it another session.
-            *self = Self::new(self.parameters.clone(), request);
-        }
-        Ok(())
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            read: vec![&self.parameters.topic],
-            group: Some(&self.parameters.group_id),
-            ..RequiredRights::default()
-        }
-    }
-
-    fn time_limit(&self) -> TimeLimit {
-        TimeLimit::Poll {
-            wait: self.parameters.timeout,
-            join: MAX_JOIN_TIME,
-        }
-    }
-}
-
-impl RoutedInput for ConsumeOnce {
+    type Node = Services;
     type Target = LocalSession;
 
+    fn consumer_id(&self) -> Option<&ConsumerId> {
+        Some(&self.id)
+    }
+
     /// Finds the shared session, or creates it.
-    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
-        let work_deadline = request.times().work_deadline;
+    async fn locate(
+        &self,
+        node: &Services,
+        call: &mut Call<'_>,
+    ) -> Result<Located<Self::Target>, CallError> {
+        let ownership = &node.ownership;
         let mut is_id_taken = false;
         loop {
             // If the session has no owner now, the client waits for one no longer than for messages.
-            let wait = Deadline::after(request.times().remaining_wait());
-            match request
-                .find_session(&self.id, wait.min(work_deadline))
+            let wait = Deadline::after(call.times.remaining_wait()).min(call.deadline());
+            match ownership
+                .find_session(&self.id, wait, &mut call.routed)
                 .await
             {
                 Err(Error::ConsumerNotFound) => {}
-                found => return found,
+                found => return Ok(found?),
             }
             let started_at = Instant::now();
             // Another call may have created the session meanwhile. Then others already read from
@@ -251,87 +224,125 @@ impl RoutedInput for ConsumeOnce {
             let id = self.id.clone();
             let spec = self.spec.clone();
             let from = ResumeFrom::Position;
-            let ownership = &request.state().ownership;
-            let deadlines = request.times().subscribe_deadlines();
-            let subscribing = ownership.subscribe(id, spec, from, deadlines, request.routed());
+            let deadlines = call.times.subscribe_deadlines();
+            let subscribing = ownership.subscribe(id, spec, from, deadlines, &call.routed);
             let subscribed = subscribing.await;
-            request.exclude_join_time(started_at.elapsed());
+            call.times.exclude_join_time(started_at.elapsed());
             match subscribed {
-                Ok(_) => {}
+                Ok(Located::Here(_)) => {}
+                Ok(Located::At(owner)) => return Ok(Located::At(owner)),
                 // Another node seems to have created it meanwhile. The next attempt to find it shows
                 // that. This happens only once, so that it cannot go on without an end.
                 Err(Error::ConsumerExists) if !is_id_taken => is_id_taken = true,
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
     }
+}
 
-    fn respond_without_target(
-        &self,
-        error: Error,
-        request: &RequestContext,
-    ) -> Result<Reply, Problem> {
-        let is_wait_over = request
-            .routed()
-            .is_wait_over(&error, request.times().wait_end);
+impl OwnerCall for ConsumeParameters {
+    const NAME: &'static str = "shared-session/consume";
+
+    type To = SharedSession;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Poll
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        TimeLimit::Poll {
+            wait: self.timeout,
+            join: MAX_JOIN_TIME,
+        }
+    }
+
+    async fn resolve(
+        &mut self,
+        to: &mut SharedSession,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        if self.format.needs_schemas() && !node.kafka.has_schema_registry() {
+            return Err(schema_registry_not_configured().into());
+        }
+        Span::current().record("group", self.group_id.as_str());
+        if call.routed.is_forwarded() {
+            // This node's rules may give the caller another Kafka user, and with it another session.
+            *to = SharedSession::new(self, node, call.caller());
+        }
+        Ok(())
+    }
+
+    fn required_rights<'a>(&'a self, _: &'a SharedSession) -> RequiredRights<'a> {
+        RequiredRights {
+            read: vec![&self.topic],
+            group: Some(&self.group_id),
+            ..RequiredRights::default()
+        }
+    }
+
+    async fn run(&self, here: Here<'_, SharedSession>) -> Result<Self::Output, CallError> {
+        let call = here.call;
+        let session = here.target.handle();
+        if !is_shared_session(session.spec(), &here.to.spec) {
+            return Err(Error::ConsumerExists.into());
+        }
+        let poll = PollRequest {
+            wait: call.times.remaining_wait(),
+            max_records: self.max_records,
+            max_bytes: MAX_RESPONSE_BYTES.min(call.max_response_bytes),
+            writer: Arc::new(ConsumeWriter(self.format)),
+            trace: TraceSpan::current(),
+            cursor: None,
+            shared: Some(SharedPoll {
+                idle_gap: IDLE_GAP,
+                join_timeout: call.times.join_time_left,
+            }),
+            principal: call.caller().sharing_principal().cloned(),
+        };
+        let response = session.poll(poll, call.deadline()).await?;
+        call.queueing_delay.get_or_init(|| response.queueing_delay);
+        // The rules may have changed meanwhile. Then the next call gets the messages.
+        let caller = here.node.access.update_rights(call.caller());
+        caller
+            .map_err(Problem::from)?
+            .check(&self.required_rights(here.to))?;
+        if response.record_count == 0 && is_topic_deleted(here.node, call, &self.topic).await {
+            let topics = vec![self.topic.clone()];
+            return Err(sluice_kafka::Error::TopicNotFound(topics).into());
+        }
+        Ok(response.into())
+    }
+
+    fn without_recipient(&self, error: Error, call: &Call<'_>) -> Result<Payload, CallError> {
+        let is_wait_over = call.routed.is_wait_over(&error, call.times.wait_end);
         if is_wait_over || matches!(error, Error::ConsumerNotFound) {
-            return empty_response(&self.parameters);
+            return Ok(empty_response(self)?);
         }
         Err(error.into())
     }
-}
 
-async fn consume(
-    request: &RequestContext,
-    input: &ConsumeOnce,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let session = session.handle();
-    if !is_shared_session(session.spec(), &input.spec) {
-        return Err(Error::ConsumerExists.into());
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
     }
-    let parameters = &input.parameters;
-    let times = request.times();
-    let poll = PollRequest {
-        wait: times.remaining_wait(),
-        max_records: parameters.max_records,
-        max_bytes: MAX_RESPONSE_BYTES.min(request.max_response_bytes()),
-        writer: Arc::new(ConsumeWriter(parameters.format)),
-        trace: TraceSpan::current(),
-        cursor: None,
-        shared: Some(SharedPoll {
-            idle_gap: IDLE_GAP,
-            join_timeout: times.join_time_left,
-        }),
-        principal: request.caller().sharing_principal().cloned(),
-    };
-    let response = session.poll(poll, times.work_deadline).await?;
-    request.report_queueing_delay(response.queueing_delay);
-    let caller = request.caller_after_wait()?;
-    caller
-        .check(&input.required_rights())
-        .map_err(Problem::from)?;
-    if response.record_count == 0 && is_topic_deleted(request, &parameters.topic).await {
-        let topics = vec![parameters.topic.clone()];
-        return Err(sluice_kafka::Error::TopicNotFound(topics).into());
-    }
-    Ok(Reply::from_response(response))
 }
 
 /// Returns whether Kafka no longer has the topic; `false` if Kafka does not respond. The session
 /// continues, and would read a new topic with the same name.
-async fn is_topic_deleted(request: &RequestContext, topic: &TopicName) -> bool {
-    let check_deadline = request.times().step_deadline(RequestStep::CheckTopic);
+async fn is_topic_deleted(node: &Services, call: &Call<'_>, topic: &TopicName) -> bool {
+    let check_deadline = call.times.step_deadline(RequestStep::CheckTopic);
     let topics = std::slice::from_ref(topic);
-    let identity = request.caller().kafka_identity();
-    let kafka = &request.state().kafka;
-    let describing = kafka.describe_topics(topics, &identity, check_deadline);
+    let identity = call.caller().kafka_identity();
+    let describing = node
+        .kafka
+        .describe_topics(topics, &identity, check_deadline);
     let known = describing.await;
     known.is_ok_and(|known| known.is_empty())
 }
 
 /// Returns a response without messages.
-fn empty_response(params: &ConsumeParameters) -> Result<Reply, Problem> {
+fn empty_response(params: &ConsumeParameters) -> Result<Payload, Problem> {
     let response = ConsumeOnceResponse {
         count: 0,
         group_id: ApiGroupId(params.group_id.clone()),
@@ -339,7 +350,7 @@ fn empty_response(params: &ConsumeParameters) -> Result<Reply, Problem> {
         success: true,
         topic: ApiTopicName(params.topic.clone()),
     };
-    Ok(Reply::json(&response)?.with_record_count(0))
+    Ok(json_payload(&response)?.with_record_count(0))
 }
 
 fn group_id_too_long(error: &sluice_types::InvalidId) -> String {

@@ -38,6 +38,10 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     ],
 };
 
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[PeerRoute::call::<consume::ConsumeParameters>(
+    WhenBusy::Refuse(Activity::Poll),
+)];
+
 /// The part that operators also have on the admin port.
 pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],

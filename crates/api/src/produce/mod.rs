@@ -44,12 +44,12 @@ pub(crate) static TRANSACTIONS_API: ApiDefinition = ApiDefinition {
     ],
 };
 
-pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
-    routes: &[query_route!(
-        sluice_cluster::UsedIdNotice,
-        |state, notice| {
-            state.transaction_recovery.note_used_id(notice);
-        }
-    )],
-    ..ApiDefinition::FOR_PEERS
-};
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
+    PeerRoute::call::<status::GetStatus>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<transactions::Write>(WhenBusy::Refuse(Activity::Write)),
+    PeerRoute::call::<transactions::WriteAndCommitInput>(WhenBusy::Serve),
+    PeerRoute::call::<transactions::LastSequence>(WhenBusy::Refuse(Activity::Other)),
+    query_route!(sluice_cluster::UsedIdNotice, |state, notice| {
+        state.transaction_recovery.note_used_id(notice);
+    }),
+];

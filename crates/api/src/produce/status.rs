@@ -19,8 +19,7 @@ operation! {
     /// node that accepted the request is lost or has restarted, `status` is `failed`, and `error`
     /// says that the outcome is unknown. If that node cannot be reached but may still be running,
     /// the response is 503 `owner_unavailable`.
-    STATUS: GET "/api/produce/status/{requestId}" => serve_at_owner(status),
-    served: AtOwner,
+    STATUS: GET "/api/produce/status/{requestId}" => serve_routed(status),
     errors: &[&[RequestNotFound, NoQuorum, OwnerUnavailable, KafkaTimeout]],
     openapi: {
         operation_id = "produceStatus",
@@ -72,71 +71,90 @@ pub(super) enum ProduceStatus {
     Failed,
 }
 
-/// The asynchronous produce request whose status a client asks for. Only the node that accepted the
-/// request can serve it.
+/// An asynchronous produce request. Only the node that has accepted it knows its status.
 #[derive(Serialize, Deserialize)]
-struct StatusOf(LocalId);
+pub(super) struct AsyncRequest(LocalId);
 
-impl Input for StatusOf {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.check_no_query()?;
-        let text = request.path_param("requestId");
-        let id = LocalId::parse(text);
-        let id = id.map_err(|_| request_not_found(text))?;
-        let age = request.state().clock.now().as_millis() - id.created_at.as_millis();
-        if u128::from(age.max(0).unsigned_abs()) > (RETENTION + MAX_PENDING_TIME).as_millis() {
-            return Err(request_not_found(text));
-        }
-        Ok(Self(id))
+async fn status(request: &mut RequestContext) -> Result<Reply, Problem> {
+    request.check_no_query()?;
+    let text = request.path_param("requestId");
+    let id = LocalId::parse(text);
+    let id = id.map_err(|_| request_not_found(text))?;
+    let age = request.state().clock.now().as_millis() - id.created_at.as_millis();
+    if u128::from(age.max(0).unsigned_abs()) > (RETENTION + MAX_PENDING_TIME).as_millis() {
+        return Err(request_not_found(text));
     }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
+    let status = request.call_owner(AsyncRequest(id), GetStatus).await?;
+    Ok(with_failed_records(status.payload.into(), status.failed))
 }
 
-impl RoutedInput for StatusOf {
+impl Recipient for AsyncRequest {
+    type Node = Services;
     type Target = NodeProcess;
 
-    async fn find_target(&self, request: &mut RequestContext) -> Result<NodeProcess, Error> {
-        let deadline = request.times().work_deadline;
-        let routed = request.routed();
-        let ownership = &request.state().ownership;
-        ownership
-            .find_process(&self.0.node.name, deadline, routed)
-            .await
-    }
-
-    fn respond_without_target(&self, error: Error, _: &RequestContext) -> Result<Reply, Problem> {
-        Err(match error {
-            Error::OwnerUnavailable => Problem::new(
-                Code::OwnerUnavailable,
-                "The node that accepted this request cannot be reached; try again.",
-            ),
-            other => other.into(),
-        })
+    async fn locate(
+        &self,
+        node: &Services,
+        call: &mut Call<'_>,
+    ) -> Result<Located<Self::Target>, CallError> {
+        let finding = node
+            .ownership
+            .find_process(&self.0.node.name, call.deadline(), &call.routed);
+        Ok(finding.await?)
     }
 }
 
-async fn status(
-    request: &RequestContext,
-    input: &StatusOf,
-    process: &NodeProcess,
-) -> Result<Reply, HandlerError> {
-    let id = &input.0;
-    let state = request.state();
-    let status = match process {
-        NodeProcess::Local => state.request_log.status(id.number, request.caller()),
-        NodeProcess::DeclaredDead(_) | NodeProcess::Removed => None,
-    };
-    Ok(match status {
-        Some(status) => status_response(id, &status)?,
-        None if state.identity.is(&id.node) => {
-            return Err(request_not_found(&id.to_text()).into());
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetStatus;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Status {
+    payload: Payload,
+    failed: Option<NonZeroUsize>,
+}
+
+impl OwnerCall for GetStatus {
+    const NAME: &'static str = "produce/status";
+
+    type To = AsyncRequest;
+    type Output = Status;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, AsyncRequest>) -> Result<Self::Output, CallError> {
+        let id = &here.to.0;
+        let node = here.node;
+        let status = match here.target {
+            NodeProcess::Local => node.request_log.status(id.number, here.call.caller()),
+            NodeProcess::DeclaredDead(_) | NodeProcess::Removed => None,
+        };
+        let outcome = match status {
+            Some(status) => outcome_of(id, &status),
+            None if node.identity.is(&id.node) => {
+                return Err(request_not_found(&id.to_text()).into());
+            }
+            // The node is lost, or an earlier process of this node accepted the request.
+            None => lost_request(id),
+        };
+        Ok(Status {
+            payload: json_payload(&outcome)?,
+            failed: outcome.failed,
+        })
+    }
+
+    fn without_recipient(&self, error: Error, _: &Call<'_>) -> Result<Status, CallError> {
+        if error != Error::OwnerUnavailable {
+            return Err(error.into());
         }
-        // The node is lost, or an earlier process of this node accepted the request.
-        None => lost_request(id)?,
-    })
+        let detail = "The node that accepted this request cannot be reached; try again.";
+        Err(Problem::new(Code::OwnerUnavailable, detail).into())
+    }
+
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(&mut output.payload)
+    }
 }
 
 fn request_not_found(id: &str) -> Problem {
@@ -147,18 +165,18 @@ fn request_not_found(id: &str) -> Problem {
     .with("requests", json!([id]))
 }
 
-fn lost_request(id: &LocalId) -> Result<Reply, Problem> {
+fn lost_request(id: &LocalId) -> ProduceOutcome {
     let error = "The node that accepted the request was lost or has restarted since then, and the outcome is unknown: the records may have been written.";
-    Reply::json(&ProduceOutcome {
+    ProduceOutcome {
         failed: None,
         request_id: ApiAsyncRequestId(id.to_text()),
         status: ProduceStatus::Failed,
         offsets: Some(Vec::new()),
         error: Some(error.to_owned()),
-    })
+    }
 }
 
-fn status_response(id: &LocalId, status: &RequestStatus) -> Result<Reply, Problem> {
+fn outcome_of(id: &LocalId, status: &RequestStatus) -> ProduceOutcome {
     let mut response = ProduceOutcome {
         failed: None,
         request_id: ApiAsyncRequestId(id.to_text()),
@@ -183,8 +201,5 @@ fn status_response(id: &LocalId, status: &RequestStatus) -> Result<Reply, Proble
             response.error = Some(all_records_failed(&errors, topic).detail.into_owned());
         }
     }
-    Ok(with_failed_records(
-        Reply::json(&response)?,
-        response.failed,
-    ))
+    response
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use sluice_cluster::operations::AttachedRecords;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
-use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest};
+use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transactions};
 use sluice_kafka::{Compression, ProduceRequest};
 use utoipa::PartialSchema;
 use utoipa::openapi::{RefOr, Schema};
@@ -121,12 +122,16 @@ impl TransactionRecords {
     }
 
     /// Finds the single records in the attachment of a call.
-    pub(super) async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        if !request.routed().is_forwarded() {
+    pub(super) async fn resolve(
+        &mut self,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), Problem> {
+        if !call.routed.is_forwarded() {
             return Ok(());
         }
-        let attached = request.attached_records()?;
-        let max_records = request.state().config.limits.produce_records;
+        let attached = attached_records(call)?;
+        let max_records = node.config.limits.produce_records;
         let settings = self.settings.clone();
         let split = move |body: &_| {
             let mut errors = FieldErrors::default();
@@ -153,18 +158,34 @@ impl TransactionRecords {
     /// Checks and serializes the records.
     pub(super) async fn prepare(
         &self,
-        request: &RequestContext,
+        node: &Services,
+        call: &Call<'_>,
     ) -> Result<Result<PreparedTransaction, sluice_kafka::Error>, Problem> {
-        let transactions = request.transactions(&self.required_rights().write)?;
-        let caller = request.caller();
-        let deadline = request.times().work_deadline;
+        let transactions = transactions(node, call, &self.required_rights().write)?;
+        let caller = call.caller();
+        let deadline = call.deadline();
         let identity = caller.kafka_identity();
         let principal = caller.sharing_principal();
-        let body = &request.attached_records()?.buffered_bytes;
+        let body = &attached_records(call)?.buffered_bytes;
         Ok(transactions
             .prepare(&self.request, body, &identity, principal, deadline)
             .await)
     }
+}
+
+fn attached_records<'a>(call: &Call<'a>) -> Result<&'a AttachedRecords, Problem> {
+    call.attached
+        .ok_or_else(|| Problem::internal("a call has no attached records"))
+}
+
+/// Returns the transactions of the node, to write to topics that the caller's rights were checked for.
+pub(super) fn transactions<'a>(
+    node: &'a Services,
+    call: &Call<'_>,
+    topics: &[&TopicName],
+) -> Result<&'a Transactions, Problem> {
+    let allowed = node.guarded.transactions(call.caller(), topics);
+    allowed.ok_or_else(|| Problem::internal("the required rights of a call leave out a topic"))
 }
 
 fn group_by_topic(

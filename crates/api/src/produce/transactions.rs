@@ -1,13 +1,13 @@
 //! Writes records in transactions: to several topics, as a writer, or together with a commit.
 
 use sluice_actors::{ResumeFrom, SessionError, WriteAndCommit};
-use sluice_cluster::ownership::Error;
+use sluice_cluster::ownership::SessionLeft;
 use sluice_http::openapi::fields_absent;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
 use sluice_types::WriterName;
 
 use super::body::BodyShape;
-use super::transaction_input::{TopicRecord, TransactionQuery, TransactionRecords};
+use super::transaction_input::{TopicRecord, TransactionQuery, TransactionRecords, transactions};
 use crate::prelude::*;
 use crate::sessions::ToSession;
 
@@ -35,8 +35,7 @@ operation! {
     ///
     /// With `writer` and `sequence`, the request is safe to repeat at any node after any failure.
     /// Without them, a repetition writes the records again.
-    TRANSACTION: POST "/api/transactions" => serve_at_owner(write),
-    served: AtOwner,
+    TRANSACTION: POST "/api/transactions" => serve_routed(write),
     effect: Write,
     audit: Transaction,
     when_busy: Refuse(Write),
@@ -59,8 +58,7 @@ operation! {
     /// `records` is the output for the response that had this `cursor`. Send one such request for
     /// each response, repeat it at any node until it succeeds, and poll with the returned `cursor`
     /// as `after`. Then each input has its output exactly once (KIP-447).
-    WRITE_AND_COMMIT: POST "/api/consumers/{id}/transaction" => serve_at_owner(write_and_commit),
-    served: AtOwner,
+    WRITE_AND_COMMIT: POST "/api/consumers/{id}/transaction" => serve_routed(write_and_commit),
     effect: Write,
     audit: Transaction,
     when_busy: Serve,
@@ -82,8 +80,7 @@ operation! {
     ///
     /// A writer that has crashed continues with the next number. The response waits for a
     /// transaction of the writer that is being committed.
-    WRITER: GET "/api/writers/{writer}" => serve_at_owner(describe_writer),
-    served: AtOwner,
+    WRITER: GET "/api/writers/{writer}" => serve_routed(describe_writer),
     errors: &[KAFKA_ERRORS, OWNER_ERRORS, &[UnsupportedByDevBroker, TransactionsUnavailable]],
     openapi: {
         operation_id = "writer",
@@ -186,166 +183,221 @@ struct TransactionResponse {
 }
 
 /// The state of a writer.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"sequence": 41}))]
 #[schema(as = WriterResult)]
-struct WriterResponse {
+pub(super) struct WriterResponse {
     /// The number of the writer's last transaction. 0 if there was none, or if Kafka has forgotten it
     /// after `offsets.retention.minutes`.
     sequence: u64,
 }
 
+/// The node that serves a writer, if the request has one. All others are served by their entry node,
+/// because only the requests of writers are safe to repeat.
+#[derive(Serialize, Deserialize)]
+pub(super) struct WriterNode(Option<String>);
+
+impl WriterNode {
+    fn of(writer: Option<&Writer>) -> Self {
+        Self(writer.map(Writer::routing_key))
+    }
+}
+
+impl Recipient for WriterNode {
+    const ANY_NODE_CAN_SERVE: bool = true;
+
+    type Node = Services;
+    type Target = ();
+
+    async fn locate(
+        &self,
+        node: &Services,
+        call: &mut Call<'_>,
+    ) -> Result<Located<Self::Target>, CallError> {
+        Ok(match &self.0 {
+            Some(key) => node.ownership.find_preferred_node(key, &call.routed),
+            None => Located::Here(()),
+        })
+    }
+}
+
 /// A request to write records to several topics.
 #[derive(Serialize, Deserialize)]
-struct Write {
+pub(super) struct Write {
     records: TransactionRecords,
     writer: Option<(Writer, u64)>,
 }
 
-impl Input for Write {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let shape = BodyShape {
-            members: &["writer", "sequence"],
-            min_records: 1,
-            has_topics: true,
-        };
-        let check =
-            |fields: &mut Fields<WriterFields>| fields.require_together("writer", "sequence");
-        let (records, fields) = TransactionRecords::parse(request, shape, check).await?;
-        let writer = fields.writer.map(|name| name.of_caller(request));
-        let sequence = fields
-            .sequence
-            .map(|sequence| sequence.get().unsigned_abs());
-        let writer = writer.zip(sequence);
-        Ok(Self { records, writer })
+async fn write(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let shape = BodyShape {
+        members: &["writer", "sequence"],
+        min_records: 1,
+        has_topics: true,
+    };
+    let check = |fields: &mut Fields<WriterFields>| fields.require_together("writer", "sequence");
+    let (records, fields) = TransactionRecords::parse(request, shape, check).await?;
+    let writer = fields.writer.map(|name| name.of_caller(request));
+    let sequence = fields
+        .sequence
+        .map(|sequence| sequence.get().unsigned_abs());
+    let to = WriterNode::of(writer.as_ref());
+    let writer = writer.zip(sequence);
+    Ok(request
+        .call_owner(to, Write { records, writer })
+        .await?
+        .into())
+}
+
+impl OwnerCall for Write {
+    const NAME: &'static str = "writer/transaction";
+
+    type To = WriterNode;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.records.resolve(request).await
+    async fn resolve(
+        &mut self,
+        _: &mut WriterNode,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        self.records.resolve(node, call).await?;
+        Ok(())
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
+    fn required_rights<'a>(&'a self, _: &'a WriterNode) -> RequiredRights<'a> {
         self.records.required_rights()
     }
-}
 
-impl RoutedInput for Write {
-    type Target = ();
-    const ANY_NODE_CAN_SERVE: bool = true;
-
-    /// Only the requests of writers are forwarded, which are safe to repeat.
-    async fn find_target(&self, request: &mut RequestContext) -> Result<(), Error> {
-        let Some((writer, _)) = &self.writer else {
-            return Ok(());
+    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, CallError> {
+        let deadline = here.call.deadline();
+        let result = match (
+            self.records.prepare(here.node, here.call).await?,
+            &self.writer,
+        ) {
+            (Ok(records), Some((writer, sequence))) => {
+                let checksum = self.records.request.checksum();
+                records
+                    .write_once(writer, *sequence, checksum, deadline)
+                    .await
+            }
+            (Ok(records), None) => {
+                let written = records.write(here.node.identity.node(), deadline);
+                written.await.map(TransactionOutcome::Written)
+            }
+            (Err(error), _) => Err(error),
         };
-        let ownership = &request.state().ownership;
-        ownership.find_preferred_node(&writer.routing_key(), request.routed())
+        transactions(here.node, here.call, &[])?.count(result.as_ref().map_err(Some));
+        let outcome = result.map_err(Problem::from)?;
+        Ok(respond(&outcome, &self.records, None)?)
     }
-}
 
-async fn write(request: &RequestContext, input: &Write, (): &()) -> Result<Reply, HandlerError> {
-    let deadline = request.times().work_deadline;
-    let result = match (input.records.prepare(request).await?, &input.writer) {
-        (Ok(records), Some((writer, sequence))) => {
-            let checksum = input.records.request.checksum();
-            records
-                .write_once(writer, *sequence, checksum, deadline)
-                .await
-        }
-        (Ok(records), None) => {
-            let written = records.write(request.state().identity.node(), deadline);
-            written.await.map(TransactionOutcome::Written)
-        }
-        (Err(error), _) => Err(error),
-    };
-    request
-        .transactions(&[])?
-        .count(result.as_ref().map_err(Some));
-    let outcome = result.map_err(Problem::from)?;
-    Ok(respond(&outcome, &input.records, None)?)
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
+    }
 }
 
 /// A request to write records and to commit a cursor.
 #[derive(Serialize, Deserialize)]
-struct WriteAndCommitInput {
+pub(super) struct WriteAndCommitInput {
     cursor: String,
     records: TransactionRecords,
 }
 
-impl Input for WriteAndCommitInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let shape = BodyShape {
-            members: &["cursor"],
-            min_records: 0,
-            has_topics: true,
-        };
-        let (records, CursorField { cursor }) =
-            TransactionRecords::parse(request, shape, |_| {}).await?;
-        Ok(Self { cursor, records })
-    }
-
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.records.resolve(request).await
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.records.required_rights()
-    }
+async fn write_and_commit(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let shape = BodyShape {
+        members: &["cursor"],
+        min_records: 0,
+        has_topics: true,
+    };
+    let (records, CursorField { cursor }) =
+        TransactionRecords::parse(request, shape, |_| {}).await?;
+    let write = WriteAndCommitInput { cursor, records };
+    Ok(request.call_owner(to, write).await?.into())
 }
 
-async fn write_and_commit(
-    request: &RequestContext,
-    input: &ToSession<WriteAndCommitInput>,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let input = &input.parameters;
-    let session = session.handle();
-    let deadline = request.times().work_deadline;
-    let result = match input.records.prepare(request).await? {
-        Ok(records) => {
-            let cursor = input.cursor.clone();
-            let node = request.state().identity.node();
-            let what = WriteAndCommit {
-                cursor,
-                records,
-                node,
-            };
-            session.write_and_commit(what, deadline).await
+impl OwnerCall for WriteAndCommitInput {
+    const NAME: &'static str = "session/transaction";
+
+    type To = ToSession;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn resolve(
+        &mut self,
+        _: &mut ToSession,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        self.records.resolve(node, call).await?;
+        Ok(())
+    }
+
+    fn required_rights<'a>(&'a self, _: &'a ToSession) -> RequiredRights<'a> {
+        self.records.required_rights()
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let session = here.target.handle();
+        let deadline = here.call.deadline();
+        let result = match self.records.prepare(here.node, here.call).await? {
+            Ok(records) => {
+                let cursor = self.cursor.clone();
+                let node = here.node.identity.node();
+                let what = WriteAndCommit {
+                    cursor,
+                    records,
+                    node,
+                };
+                session.write_and_commit(what, deadline).await
+            }
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = &result
+            && SessionLeft::from_error(error).is_some()
+        {
+            // The request continues at the next owner.
+            return Err(error.clone().into());
         }
-        Err(error) => Err(error.into()),
-    };
-    let result = match result.map_err(|error| (HandlerError::from(error.clone()), error)) {
-        // The request continues at the next owner.
-        Err((left @ HandlerError::SessionLeft(_), _)) => return Err(left),
-        result => result.map_err(|(_, error)| error),
-    };
-    let counted = result.as_ref().map_err(|error| match error {
-        SessionError::Kafka(error) => Some(error),
-        _ => None,
-    });
-    request.transactions(&[])?.count(counted);
-    let outcome = result.map_err(|error| match error {
-        SessionError::InvalidCursor(fault) => {
-            invalid_field("cursor", format!("has a cursor that {fault}"))
-        }
-        error => error.into(),
-    })?;
-    let cursor = match outcome {
-        // The input may have had records that nobody else has processed.
-        TransactionOutcome::Superseded => {
-            let rewinding = session.wait_until_ready(ResumeFrom::Committed, deadline);
-            rewinding.await?.cursor
-        }
-        _ => input.cursor.clone(),
-    };
-    Ok(respond(&outcome, &input.records, Some(cursor))?)
+        let counted = result.as_ref().map_err(|error| match error {
+            SessionError::Kafka(error) => Some(error),
+            _ => None,
+        });
+        transactions(here.node, here.call, &[])?.count(counted);
+        let outcome = result.map_err(|error| match error {
+            SessionError::InvalidCursor(fault) => {
+                invalid_field("cursor", format!("has a cursor that {fault}"))
+            }
+            error => error.into(),
+        })?;
+        let cursor = match outcome {
+            // The input may have had records that nobody else has processed.
+            TransactionOutcome::Superseded => {
+                let rewinding = session.wait_until_ready(ResumeFrom::Committed, deadline);
+                rewinding.await?.cursor
+            }
+            _ => self.cursor.clone(),
+        };
+        Ok(respond(&outcome, &self.records, Some(cursor))?)
+    }
+
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
+    }
 }
 
 fn respond(
     outcome: &TransactionOutcome,
     records: &TransactionRecords,
     cursor: Option<String>,
-) -> Result<Reply, Problem> {
+) -> Result<Payload, Problem> {
     let offsets = match outcome {
         TransactionOutcome::Written(written) => {
             let request = &records.request;
@@ -360,51 +412,44 @@ fn respond(
     };
     let record_count = offsets.as_ref().map_or(0, Vec::len);
     let outcome = outcome.as_str();
-    let reply = Reply::json(&TransactionResponse {
+    let payload = json_payload(&TransactionResponse {
         outcome,
         offsets,
         cursor,
     })?;
-    Ok(reply.with_record_count(record_count))
+    Ok(payload.with_record_count(record_count))
+}
+
+async fn describe_writer(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let mut errors = request.query_errors();
+    let name = Value::from(request.path_param("writer"));
+    let name = errors.parse::<ApiWriterName>("writer", name);
+    let writer = errors.into_result(name)?.of_caller(request);
+    let to = WriterNode::of(Some(&writer));
+    Reply::json(&request.call_owner(to, LastSequence(writer)).await?)
 }
 
 #[derive(Serialize, Deserialize)]
-struct WriterInput(Writer);
+pub(super) struct LastSequence(Writer);
 
-impl Input for WriterInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let mut errors = request.query_errors();
-        let name = Value::from(request.path_param("writer"));
-        let name = errors.parse::<ApiWriterName>("writer", name);
-        Ok(Self(errors.into_result(name)?.of_caller(request)))
+impl OwnerCall for LastSequence {
+    const NAME: &'static str = "writer/sequence";
+
+    type To = WriterNode;
+    type Output = WriterResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
+    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, CallError> {
+        let caller = here.call.caller();
+        let identity = caller.kafka_identity();
+        let principal = caller.sharing_principal();
+        let transactions = transactions(here.node, here.call, &[])?;
+        let reading =
+            transactions.last_sequence(&self.0, &identity, principal, here.call.deadline());
+        let sequence = reading.await.map_err(Problem::from)?;
+        Ok(WriterResponse { sequence })
     }
-}
-
-impl RoutedInput for WriterInput {
-    type Target = ();
-    const ANY_NODE_CAN_SERVE: bool = true;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<(), Error> {
-        let ownership = &request.state().ownership;
-        ownership.find_preferred_node(&self.0.routing_key(), request.routed())
-    }
-}
-
-async fn describe_writer(
-    request: &RequestContext,
-    input: &WriterInput,
-    (): &(),
-) -> Result<Reply, HandlerError> {
-    let caller = request.caller();
-    let deadline = request.times().work_deadline;
-    let identity = caller.kafka_identity();
-    let principal = caller.sharing_principal();
-    let transactions = request.transactions(&[])?;
-    let reading = transactions.last_sequence(&input.0, &identity, principal, deadline);
-    let sequence = reading.await.map_err(Problem::from)?;
-    Ok(Reply::json(&WriterResponse { sequence })?)
 }

@@ -49,10 +49,9 @@ pub(crate) mod workers;
 use std::collections::BTreeSet;
 
 use sluice_cluster::ClockQuery;
-use sluice_cluster::operations::{self as commands, QueueCommand};
+use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_http::input::NoFields;
-use sluice_http::routing::queue_route;
 use sluice_monitor::EventKind;
 use sluice_types::QueueSpec;
 use tracing::Span;
@@ -94,37 +93,35 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     ],
 };
 
-pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
-    routes: &[
-        &queue_route::<commands::Finish>(),
-        &queue_route::<commands::Cancel>(),
-        &queue_route::<commands::Start>(),
-        &queue_route::<commands::Describe>(),
-        &queue_route::<commands::RetryNow>(),
-        &queue_route::<commands::Purge>(),
-        &queue_route::<commands::CancelSelected>(),
-        &queue_route::<commands::FindMessages>(),
-        &queue_route::<commands::Intervene>(),
-        &queue_route::<commands::PreviewReplay>(),
-        &queue_route::<commands::StartReplay>(),
-        &queue_route::<commands::ListReplays>(),
-        &queue_route::<commands::StopReplay>(),
-        &queue_route::<commands::FinishGaps>(),
-        &queue_route::<commands::CommitHandover>(),
-        &queue_route::<commands::CountDeadLetters>(),
-        &queue_route::<commands::TakeDeadLetters>(),
-        &queue_route::<commands::ListRemovedTopics>(),
-        &queue_route::<commands::ListDeadLetters>(),
-        query_route!(StatusQuery, |state, query| state.queues.statuses(query)),
-        query_route!(CapacityQuery, |state, query| state
-            .queues
-            .capacity(query, &state.node_health)),
-        query_route!(ClockQuery, |_, _| ClockQuery::respond()),
-        query_route!(workers::WorkersQuery, workers::node_workers),
-        query_route!(sluice_push::PushQuery, push::node_pushers),
-    ],
-    ..ApiDefinition::FOR_PEERS
-};
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
+    PeerRoute::call::<receive::ReceiveParameters>(WhenBusy::Refuse(Activity::Receive)),
+    PeerRoute::queue_command::<commands::Finish>(),
+    PeerRoute::queue_command::<commands::Cancel>(),
+    PeerRoute::queue_command::<commands::Start>(),
+    PeerRoute::queue_command::<commands::Describe>(),
+    PeerRoute::queue_command::<commands::RetryNow>(),
+    PeerRoute::queue_command::<commands::Purge>(),
+    PeerRoute::queue_command::<commands::CancelSelected>(),
+    PeerRoute::queue_command::<commands::FindMessages>(),
+    PeerRoute::queue_command::<commands::Intervene>(),
+    PeerRoute::queue_command::<commands::PreviewReplay>(),
+    PeerRoute::queue_command::<commands::StartReplay>(),
+    PeerRoute::queue_command::<commands::ListReplays>(),
+    PeerRoute::queue_command::<commands::StopReplay>(),
+    PeerRoute::queue_command::<commands::FinishGaps>(),
+    PeerRoute::queue_command::<commands::CommitHandover>(),
+    PeerRoute::queue_command::<commands::CountDeadLetters>(),
+    PeerRoute::queue_command::<commands::TakeDeadLetters>(),
+    PeerRoute::queue_command::<commands::ListRemovedTopics>(),
+    PeerRoute::queue_command::<commands::ListDeadLetters>(),
+    query_route!(StatusQuery, |state, query| state.queues.statuses(query)),
+    query_route!(CapacityQuery, |state, query| state
+        .queues
+        .capacity(query, &state.node_health)),
+    query_route!(ClockQuery, |_, _| ClockQuery::respond()),
+    query_route!(workers::WorkersQuery, workers::node_workers),
+    query_route!(sluice_push::PushQuery, push::node_pushers),
+];
 
 /// The part that operators have on the admin port.
 pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
@@ -218,12 +215,10 @@ fn queue_in_path(request: &RequestContext) -> Result<QueueName, Problem> {
 }
 
 /// The queue in the path of a request.
-#[derive(Serialize, Deserialize)]
 struct RequestedQueue {
     name: QueueName,
     access: QueueAccess,
     /// The queue as this node knows it when the request arrives.
-    #[serde(skip)]
     known: Option<KnownQueue>,
 }
 
@@ -249,14 +244,7 @@ impl RequestedQueue {
     /// The right for the name is checked before that. Otherwise the error for a missing right
     /// would show principals without it whether there is such a queue, and which topics it has.
     fn with_access(request: &RequestContext, access: QueueAccess) -> Result<Self, Problem> {
-        Self::named(queue_in_path(request)?, request, access)
-    }
-
-    fn named(
-        name: QueueName,
-        request: &RequestContext,
-        access: QueueAccess,
-    ) -> Result<Self, Problem> {
+        let name = queue_in_path(request)?;
         Span::current().record("group", name.as_str());
         request.check_rights(&access.rights(&name, []))?;
         let known = request.state().queues.lookup(&name);
@@ -277,7 +265,7 @@ impl RequestedQueue {
     }
 
     /// Checks the request like [`find`](Self::find), and has the owner carry out a command.
-    async fn at_owner<C: QueueCommand>(
+    async fn at_owner<C: OwnerCall<To = ToQueue>>(
         &self,
         request: &RequestContext,
         command: C,
@@ -287,7 +275,7 @@ impl RequestedQueue {
     }
 
     /// Does the same for a command that also acts on the messages of topics that were taken out.
-    async fn on_whole_queue<C: QueueCommand>(
+    async fn on_whole_queue<C: OwnerCall<To = ToQueue>>(
         &self,
         request: &RequestContext,
         command: C,
@@ -297,7 +285,7 @@ impl RequestedQueue {
         self.send_command(request, &known, command).await
     }
 
-    async fn send_command<C: QueueCommand>(
+    async fn send_command<C: OwnerCall<To = ToQueue>>(
         &self,
         request: &RequestContext,
         known: &KnownQueue,

@@ -1,19 +1,20 @@
 //! Waits for messages of a queue.
 
-use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
+use sluice_cluster::operations::TargetGone;
 use sluice_cluster::ownership;
 use sluice_cluster::queues::{
-    self, LocateError, QueueAccess, QueueLocation, QueueResponse, QueueTemplate, Receive,
-    configure_rights,
+    self, KnownQueue, QueueAccess, QueueResponse, QueueTemplate, Receive, configure_rights,
 };
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse, WaitingShare};
 use sluice_types::{Limit, RecordRef};
 use tokio::time::timeout_at;
+use tracing::Span;
 
 use super::configuration::{ApiQueueOrder, INTERNAL_NAME, looks_internal, named_topics};
 use super::finish::{
@@ -37,8 +38,7 @@ operation! {
     ///
     /// Each message goes to one client, which has it for `visibility_ms`. If it is not acknowledged by
     /// then, that is a failure, and it is delivered again after the queue's backoff.
-    RECEIVE: POST "/api/queues/{queue}/receive" => serve_at_owner(receive),
-    served: AtOwner,
+    RECEIVE: POST "/api/queues/{queue}/receive" => serve_routed(receive),
     effect: Poll,
     audit: Receive,
     when_busy: Refuse(Receive),
@@ -193,68 +193,65 @@ fn check_dead_letter_topic(fields: &mut Fields<ReceiveRequest>, dead_letter_topi
 /// A response that is being written is counted in steps of this size.
 const MAX_UNCOUNTED_BYTES: u64 = 64 * 1024;
 
-/// A request for messages of a queue.
-#[derive(Serialize, Deserialize)]
-struct ReceiveInput {
-    queue: RequestedQueue,
-    parameters: ReceiveParameters,
-    /// Whether the queue has existed for this request. If it is deleted afterwards, it is not created again.
-    #[serde(skip)]
-    was_found: Cell<bool>,
+async fn receive(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let RequestedQueue { name, known, .. } = RequestedQueue::of(request)?;
+    let body = request.read_json().await?;
+    let parameters = parse(body, &name, known.is_none(), request.query_errors())?;
+    let receive = request
+        .admit_call(WorkedQueue { name, known }, parameters)
+        .await?;
+    // Only here, so that a queue which is deleted afterwards is not created again.
+    let creating = receive.arguments.find_or_create(&receive.to, request);
+    let created = timeout_at(request.times().client_deadline, creating).await;
+    created.map_err(|_| CallError::TimedOut)??;
+    Ok(request.send_admitted(&receive).await?.into())
 }
 
-impl Input for ReceiveInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::of(request)?;
-        let body = request.read_json().await?;
-        let is_new = queue.known.is_none();
-        let parameters = parse(body, &queue.name, is_new, request.query_errors())?;
-        Ok(Self {
-            queue,
-            parameters,
-            was_found: Cell::new(false),
+/// The queue of a receive request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct WorkedQueue {
+    name: QueueName,
+    /// The queue as this node knows it when the request arrives.
+    #[serde(skip)]
+    known: Option<KnownQueue>,
+}
+
+impl Recipient for WorkedQueue {
+    type Node = Services;
+    /// `None` if the queue has been deleted meanwhile.
+    type Target = Option<Queue>;
+
+    async fn locate(
+        &self,
+        node: &Services,
+        call: &mut Call<'_>,
+    ) -> Result<Located<Self::Target>, CallError> {
+        let times = &call.times;
+        let opened_by = Deadline::at(times.received_at + OPENING_TIME).min(times.work_deadline);
+        let deadline = times.wait_deadline.max(opened_by);
+        let located = tokio::select! {
+            biased;
+            () = node.ownership.wait_until_stopped() => return Err(ownership::Error::ShuttingDown.into()),
+            located = node.queues.locate(&self.name, deadline, &call.routed) => located?,
+        };
+        Ok(match located {
+            Some(located) => located.map(|running| Some(running.queue)),
+            None => Located::Here(None),
         })
     }
-
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        if request.routed().is_forwarded() {
-            self.queue =
-                RequestedQueue::named(self.queue.name.clone(), request, QueueAccess::Work)?;
-            self.was_found.set(true);
-        }
-        if self.parameters.format.needs_schemas() && !request.state().kafka.has_schema_registry() {
-            return Err(schema_registry_not_configured());
-        }
-        Ok(())
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        let topics = self.parameters.template.topics.iter().flatten();
-        self.queue.rights_with(topics)
-    }
-
-    fn work(&self) -> Work {
-        match self.parameters.ack.as_deref() {
-            None | Some([]) => Work::New,
-            Some(_) => Work::Continued,
-        }
-    }
-
-    fn time_limit(&self) -> TimeLimit {
-        TimeLimit::Poll {
-            wait: self.parameters.wait,
-            join: CREATION_TIME,
-        }
-    }
 }
 
-impl ReceiveInput {
-    async fn find_or_create(&self, request: &RequestContext) -> Result<(), Problem> {
+impl ReceiveParameters {
+    async fn find_or_create(
+        &self,
+        queue: &WorkedQueue,
+        request: &RequestContext,
+    ) -> Result<(), Problem> {
         let queues = &request.state().queues;
-        let name = &self.queue.name;
-        let template = &self.parameters.template;
+        let name = &queue.name;
+        let template = &self.template;
         // The rules have allowed the request for this queue. Only a Kafka user needs another check.
-        if let Some(known) = &self.queue.known
+        if let Some(known) = &queue.known
             && template.matches(&known.spec)
             && request.caller().kafka_user().is_none()
         {
@@ -281,120 +278,134 @@ impl ReceiveInput {
     }
 
     /// Returns a response without messages, in which every acknowledgement has this outcome.
-    fn empty_reply(&self, outcome: Outcome) -> Reply {
+    fn empty_reply(&self, outcome: Outcome) -> Payload {
         let results = self
-            .parameters
             .ack
             .as_ref()
             .map(|receipts| vec![outcome; receipts.len()]);
         let mut body = b"{\"messages\":[".to_vec();
         end_body(&mut body, results.as_deref());
-        Reply::new(JSON, body).with_record_count(0)
+        Payload::new(body).with_record_count(0)
     }
 }
 
-impl RoutedInput for ReceiveInput {
-    /// `None` if the queue has been deleted meanwhile.
-    type Target = Result<Option<Queue>, Problem>;
+impl OwnerCall for ReceiveParameters {
+    const NAME: &'static str = "queue/receive";
 
-    async fn find_target(
-        &self,
-        request: &mut RequestContext,
-    ) -> Result<Self::Target, ownership::Error> {
-        if !self.was_found.replace(true)
-            && let Err(problem) = self.find_or_create(request).await
-        {
-            return Ok(Err(problem));
-        }
-        let times = request.times();
-        let queues = &request.state().queues;
-        let opened_by = Deadline::at(times.received_at + OPENING_TIME).min(times.work_deadline);
-        let located = queues.locate(
-            &self.queue.name,
-            times.wait_deadline.max(opened_by),
-            request.routed(),
-        );
-        let located = tokio::select! {
-            biased;
-            () = request.state().ownership.wait_until_stopped() => return Err(ownership::Error::ShuttingDown),
-            located = located => located,
-        };
-        match located {
-            Ok(QueueLocation::Here(running)) => Ok(Ok(Some(running.queue))),
-            Ok(QueueLocation::At(owner)) => Err(ownership::Error::OnOtherNode(owner)),
-            Ok(QueueLocation::Missing) => Ok(Ok(None)),
-            Err(LocateError::Queue(error)) => Ok(Err(error.into())),
-            Err(LocateError::Routing(error)) => Err(error),
+    type To = WorkedQueue;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Poll
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        TimeLimit::Poll {
+            wait: self.wait,
+            join: CREATION_TIME,
         }
     }
 
-    fn respond_without_target(
+    fn work(&self) -> Work {
+        match self.ack.as_deref() {
+            None | Some([]) => Work::New,
+            Some(_) => Work::Continued,
+        }
+    }
+
+    async fn resolve(
+        &mut self,
+        to: &mut WorkedQueue,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        if call.routed.is_forwarded() {
+            Span::current().record("group", to.name.as_str());
+            // First, so that the error for a missing right does not show the topics of the queue.
+            call.caller()
+                .check(&QueueAccess::Work.rights(&to.name, []))?;
+            to.known = node.queues.lookup(&to.name);
+        }
+        if self.format.needs_schemas() && !node.kafka.has_schema_registry() {
+            return Err(schema_registry_not_configured().into());
+        }
+        Ok(())
+    }
+
+    fn required_rights<'a>(&'a self, to: &'a WorkedQueue) -> RequiredRights<'a> {
+        let known = to.known.iter().flat_map(|known| &known.spec.topics);
+        let named = self.template.topics.iter().flatten();
+        let topics: BTreeSet<&TopicName> = known.chain(named).collect();
+        QueueAccess::Work.rights(&to.name, topics)
+    }
+
+    async fn run(&self, here: Here<'_, WorkedQueue>) -> Result<Self::Output, CallError> {
+        let Some(queue) = here.target else {
+            return Ok(self.empty_reply(Outcome::Expired));
+        };
+        let state = here.node;
+        let call = here.call;
+        let name = &here.to.name;
+        let receiving = Receiving::begin(state, call, name, self.receive.worker.as_deref());
+        let action = &Action::Acknowledge;
+        let receipts = self.ack.as_deref();
+        let finishing = receipts.map(|receipts| queue.begin_finish(receipts, action));
+        let acknowledging = async {
+            let receipts = receipts?;
+            let deadline = call.times.step_deadline(RequestStep::AckBeforeReceive);
+            let finished = timeout_at(deadline.instant(), finishing?).await;
+            let outcomes = finished.ok().and_then(Result::ok);
+            let outcomes = outcomes.unwrap_or_else(|| vec![Outcome::NotConfirmed; receipts.len()]);
+            state.queues.metrics().count_finished(action, &outcomes);
+            Some(outcomes)
+        };
+        let waiting = async {
+            if let Some(limit) = call.routed.refusal {
+                return Err(sluice_kafka::Error::LimitReached(limit).into());
+            }
+            let mut receive = self.receive.clone();
+            let address = || call.client_address.map(|it| it.to_string().into());
+            receive.worker = receive.worker.or_else(address);
+            let wait_until = call.times.wait_deadline.instant();
+            tokio::select! {
+                received = state.queues.receive((name, queue), call.caller(), receive, wait_until) => received,
+                () = state.ownership.wait_until_stopped() => Err(sluice_queues::Error::Closed.into()),
+            }
+        };
+        // In this order, the acknowledgements and the next messages share one write to the delivery log.
+        let (received, ack_results) = futures::join!(waiting, acknowledging);
+        let replied = match received {
+            Ok(response) => {
+                write_reply(&here, self, receiving, response, ack_results.as_deref()).await
+            }
+            Err(queues::Error::Queue(sluice_queues::Error::Closed)) => {
+                return Err(CallError::TargetGone(TargetGone::QueueClosed));
+            }
+            Err(error) => Err(error.into()),
+        };
+        Ok(replied.map_err(|problem| match ack_results {
+            Some(results) => problem.with("ack_results", json!(results)),
+            None => problem,
+        })?)
+    }
+
+    fn without_recipient(
         &self,
         error: ownership::Error,
-        request: &RequestContext,
-    ) -> Result<Reply, Problem> {
+        call: &Call<'_>,
+    ) -> Result<Payload, CallError> {
         match error {
-            ownership::Error::ShuttingDown if request.routed().is_forwarded() => Err(error.into()),
+            ownership::Error::ShuttingDown if call.routed.is_forwarded() => Err(error.into()),
             ownership::Error::OwnerUnavailable | ownership::Error::ShuttingDown => {
                 Ok(self.empty_reply(Outcome::NotConfirmed))
             }
             other => Err(other.into()),
         }
     }
-}
 
-async fn receive(
-    request: &RequestContext,
-    input: &ReceiveInput,
-    queue: &Result<Option<Queue>, Problem>,
-) -> Result<Reply, HandlerError> {
-    let Some(queue) = queue.as_ref().map_err(Problem::clone)? else {
-        return Ok(input.empty_reply(Outcome::Expired));
-    };
-    let state = request.state();
-    let name = &input.queue.name;
-    let parameters = &input.parameters;
-    let receiving = Receiving::begin(request, name, parameters.receive.worker.as_deref());
-    let action = &Action::Acknowledge;
-    let receipts = parameters.ack.as_deref();
-    let finishing = receipts.map(|receipts| queue.begin_finish(receipts, action));
-    let acknowledging = async {
-        let receipts = receipts?;
-        let deadline = request.times().step_deadline(RequestStep::AckBeforeReceive);
-        let finished = timeout_at(deadline.instant(), finishing?).await;
-        let outcomes = finished.ok().and_then(Result::ok);
-        let outcomes = outcomes.unwrap_or_else(|| vec![Outcome::NotConfirmed; receipts.len()]);
-        state.queues.metrics().count_finished(action, &outcomes);
-        Some(outcomes)
-    };
-    let waiting = async {
-        if let Some(limit) = request.routed().refusal {
-            return Err(sluice_kafka::Error::LimitReached(limit).into());
-        }
-        let mut receive = parameters.receive.clone();
-        let address = || request.client_address().map(|it| it.to_string().into());
-        receive.worker = receive.worker.or_else(address);
-        let wait_until = request.times().wait_deadline.instant();
-        tokio::select! {
-            received = state.queues.receive((name, queue), request.caller(), receive, wait_until) => received,
-            () = state.ownership.wait_until_stopped() => Err(sluice_queues::Error::Closed.into()),
-        }
-    };
-    // In this order, the acknowledgements and the next messages share one write to the delivery log.
-    let (received, ack_results) = futures::join!(waiting, acknowledging);
-    let replied = match received {
-        Ok(response) => {
-            write_reply(request, input, receiving, response, ack_results.as_deref()).await
-        }
-        Err(queues::Error::Queue(sluice_queues::Error::Closed)) => {
-            return Err(HandlerError::QueueClosed);
-        }
-        Err(error) => Err(error.into()),
-    };
-    Ok(replied.map_err(|problem| match ack_results {
-        Some(results) => problem.with("ack_results", json!(results)),
-        None => problem,
-    })?)
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
+    }
 }
 
 fn end_body(body: &mut Vec<u8>, ack_results: Option<&[Outcome]>) {
@@ -416,16 +427,16 @@ async fn wait_for_memory(share: &WaitingShare, bytes: u64) {
 }
 
 async fn write_reply(
-    request: &RequestContext,
-    input: &ReceiveInput,
+    here: &Here<'_, WorkedQueue>,
+    parameters: &ReceiveParameters,
     receiving: Receiving<'_>,
     mut response: QueueResponse,
     ack_results: Option<&[Outcome]>,
-) -> Result<Reply, Problem> {
-    let state = request.state();
-    let deadline = request.times().work_deadline;
+) -> Result<Payload, Problem> {
+    let state = here.node;
+    let deadline = here.call.deadline();
     let mut body = b"{\"messages\":[".to_vec();
-    let principal = request.caller().sharing_principal();
+    let principal = here.call.caller().sharing_principal();
     let share = state.response_budget.of(principal);
     let waiting_share = state.response_budget.waiting_share(principal);
     // Responses that nobody reads count in this share, so that the next ones wait for them.
@@ -444,7 +455,7 @@ async fn write_reply(
             break;
         }
         let separator = if index == 0 { "" } else { "," };
-        let receipt = message.receipt.to_text(&input.queue.name);
+        let receipt = message.receipt.to_text(&here.to.name);
         // Writing to a vector cannot fail.
         let _ = write!(body, "{separator}{{\"receipt\":\"{receipt}\",");
         let record = RecordRef {
@@ -458,7 +469,7 @@ async fn write_reply(
         };
         let headers = message.headers.iter();
         trace.link_record(headers.map(|it| (it.name, it.value)));
-        let format = (input.parameters.format, input.parameters.headers_format);
+        let format = (parameters.format, parameters.headers_format);
         let encoder = &state.record_encoder;
         // Only the first message waits for memory, because the response holds none yet.
         let writing = encoder.write_members(
@@ -492,15 +503,16 @@ async fn write_reply(
         count += 1;
     }
     if response.received.check_owner().await.is_err() {
-        return Ok(input.empty_reply(Outcome::NotConfirmed));
+        return Ok(parameters.empty_reply(Outcome::NotConfirmed));
     }
     receiving.end(count);
     end_body(&mut body, ack_results);
     held.hold(body.len() as u64);
     response.complete(count, held.finish());
-    Ok(Reply::new(JSON, body)
-        .with_record_count(count)
-        .with_ack(response))
+    Ok(Payload {
+        ack: Some(Box::new(response)),
+        ..Payload::new(body).with_record_count(count)
+    })
 }
 
 #[cfg(test)]

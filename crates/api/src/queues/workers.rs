@@ -40,7 +40,7 @@ pub struct WorkerList {
 pub(super) struct WorkersQuery(QueueName);
 
 impl PeerCall for WorkersQuery {
-    const PATH: &'static str = "/calls/workers";
+    const NAME: &'static str = "workers";
 
     type Response = Vec<Worker>;
 }
@@ -63,7 +63,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
 
 /// A guard that counts a request as waiting for messages until this is dropped.
 pub(super) struct Receiving<'a> {
-    state: &'a AppState,
+    state: &'a Services,
     queue: &'a QueueName,
     worker: WorkerId,
     received: usize,
@@ -71,17 +71,18 @@ pub(super) struct Receiving<'a> {
 
 impl<'a> Receiving<'a> {
     pub(super) fn begin(
-        request: &'a RequestContext,
+        state: &'a Services,
+        call: &Call<'_>,
         queue: &'a QueueName,
         name: Option<&str>,
     ) -> Self {
         let receiving = Self {
-            state: request.state(),
+            state,
             queue,
             worker: WorkerId {
                 name: name.map(str::to_owned),
-                principal: request.caller().principal().map(|it| it.name.clone()),
-                address: request.client_address(),
+                principal: call.caller().principal().map(|it| it.name.clone()),
+                address: call.client_address,
             },
             received: 0,
         };

@@ -9,8 +9,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use sluice_actors::{Commit, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
-use sluice_cluster::operations::{CallError, CodedError, Poll, PollOptions};
+use sluice_cluster::ownership;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
+use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
 use sluice_types::{Offsets, PartitionMap, RecordRef, RestServer, SessionSpec};
@@ -18,10 +19,12 @@ use sluice_types::{Offsets, PartitionMap, RecordRef, RestServer, SessionSpec};
 use super::errors::{Numbered, REFUSED, illegal_state};
 use super::input::{Position, accepted_formats, format_name, read};
 use super::instances::{
-    MAX_WAIT_MS, NamedPartitions, is_assigned, is_subscribed, path_instance, settings_of,
+    MAX_WAIT_MS, ToInstance, is_assigned, is_subscribed, path_instance, read_partitions,
+    settings_of,
 };
 use super::writing::json_dialect;
 use crate::prelude::*;
+use crate::sessions::{Poll, ToSession};
 
 const DEFAULT_MAX_BYTES: u64 = 1 << 20;
 const MAX_BYTES: u64 = 64 << 20;
@@ -86,38 +89,80 @@ impl ResponseWriter for RecordsWriter {
     }
 }
 
-/// The embedded formats that `Accept` names. Only the owner is sure to know that of the instance.
 #[derive(Serialize, Deserialize)]
-pub(super) struct AcceptedFormats(Vec<Format>);
+pub(super) struct PollRecords {
+    poll: Poll,
+    /// The embedded formats that `Accept` names. Only the owner is sure to know that of the instance.
+    accepted: Vec<Format>,
+}
 
-impl PollOptions for AcceptedFormats {
-    const PATH: &'static str = "/calls/records";
-
-    fn for_session(
-        &self,
-        session: &LocalSession,
-    ) -> Result<(Arc<dyn ResponseWriter>, NonZeroU32), CallError> {
-        let settings = settings_of(session)?;
+impl PollRecords {
+    fn check(&self, session: &LocalSession) -> Result<(), Problem> {
         let format = session.handle().spec().value_format;
-        let refusal = if !self.0.is_empty() && !self.0.contains(&format) {
+        if !self.accepted.is_empty() && !self.accepted.contains(&format) {
             let format = format_name(format);
             let detail = format!(
                 "The instance has the format {format}, which the Accept header does not name."
             );
-            Problem::new(Code::NotAcceptable, detail)
-        } else if !is_subscribed(session) && !is_assigned(session) {
-            illegal_state("The instance has no subscription and no assigned partitions.")
-        } else {
-            let server = settings.server;
-            let max_records = NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN);
-            return Ok((Arc::new(RecordsWriter { server }), max_records));
-        };
-        session.handle().renew();
-        Err(CodedError::from(refusal).into())
+            return Err(Problem::new(Code::NotAcceptable, detail));
+        }
+        if !is_subscribed(session) && !is_assigned(session) {
+            return Err(illegal_state(
+                "The instance has no subscription and no assigned partitions.",
+            ));
+        }
+        Ok(())
     }
 }
 
-pub(super) struct PollInput(Poll<AcceptedFormats>);
+fn no_records() -> Payload {
+    Payload::new("[]").with_record_count(0)
+}
+
+impl OwnerCall for PollRecords {
+    const NAME: &'static str = "instance/records";
+
+    type To = ToSession;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Poll
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        self.poll.time_limit()
+    }
+
+    fn work(&self) -> Work {
+        Work::Continued
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let session = here.target;
+        let settings = settings_of(session)?;
+        self.check(session)
+            .inspect_err(|_| session.handle().renew())?;
+        let writer = Arc::new(RecordsWriter {
+            server: settings.server,
+        });
+        let max_records = NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN);
+        Ok(self.poll.run(here, writer, max_records).await?.into())
+    }
+
+    fn without_recipient(
+        &self,
+        error: ownership::Error,
+        call: &Call<'_>,
+    ) -> Result<Payload, CallError> {
+        self.poll
+            .without_session(error, call)
+            .map(|()| no_records())
+    }
+
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
+    }
+}
 
 /// Returns a query parameter. Confluent's clients send -1 for its default.
 fn query_number(request: &RequestContext, name: &str) -> Result<Option<u64>, Problem> {
@@ -132,49 +177,32 @@ fn query_number(request: &RequestContext, name: &str) -> Result<Option<u64>, Pro
     Ok(number.and_then(|number| u64::try_from(number).ok()))
 }
 
-impl Input for PollInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        if request.method() == Method::HEAD {
-            let detail =
-                "This path supports only GET: the records of a HEAD request would be lost.";
-            return Err(Problem::new(Code::MethodNotAllowed, detail));
-        }
-        let id = path_instance(request)?;
-        request.read_json().await?;
-        let timeout = query_number(request, "timeout")?;
-        let max_bytes = query_number(request, "max_bytes")?.unwrap_or(DEFAULT_MAX_BYTES);
-        let wait_ms = timeout.unwrap_or_else(|| {
-            let settings = request.state().ownership.rest_instance_of(&id);
-            settings.map_or(1_000, |it| it.wait_ms)
-        });
-        Ok(Self(Poll {
-            id,
-            wait: Duration::from_millis(wait_ms.min(MAX_WAIT_MS)),
-            max_bytes: NonZeroU64::new(max_bytes.min(MAX_BYTES)).unwrap_or(NonZeroU64::MIN),
-            after: None,
-            commit: false,
-            options: AcceptedFormats(accepted_formats(request.headers()).collect()),
-        }))
+pub(super) async fn poll(request: &mut RequestContext) -> Result<Reply, Problem> {
+    if request.method() == Method::HEAD {
+        let detail = "This path supports only GET: the records of a HEAD request would be lost.";
+        return Err(Problem::new(Code::MethodNotAllowed, detail));
     }
-
-    fn work(&self) -> Work {
-        Work::Continued
-    }
-
-    fn time_limit(&self) -> TimeLimit {
-        self.0.time_limit()
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-pub(super) async fn poll(request: &RequestContext, input: PollInput) -> Result<Reply, Problem> {
-    match request.poll(request.call(), &input.0).await {
-        Ok(Some((reply, _))) => Ok(reply),
-        Err(problem) if problem.code != Code::Superseded => Err(problem),
-        Ok(None) | Err(_) => Ok(Reply::new(JSON, "[]").with_record_count(0)),
+    let id = path_instance(request)?;
+    request.read_json().await?;
+    let timeout = query_number(request, "timeout")?;
+    let max_bytes = query_number(request, "max_bytes")?.unwrap_or(DEFAULT_MAX_BYTES);
+    let wait_ms = timeout.unwrap_or_else(|| {
+        let settings = request.state().ownership.rest_instance_of(&id);
+        settings.map_or(1_000, |it| it.wait_ms)
+    });
+    let poll = Poll {
+        wait: Duration::from_millis(wait_ms.min(MAX_WAIT_MS)),
+        max_bytes: NonZeroU64::new(max_bytes.min(MAX_BYTES)).unwrap_or(NonZeroU64::MIN),
+        after: None,
+        commit: false,
+    };
+    let accepted = accepted_formats(request.headers()).collect();
+    match request
+        .call_owner(ToSession(id), PollRecords { poll, accepted })
+        .await
+    {
+        Err(problem) if problem.code == Code::Superseded => Ok(no_records().into()),
+        polled => Ok(polled?.into()),
     }
 }
 
@@ -184,29 +212,6 @@ pub(super) async fn poll(request: &RequestContext, input: PollInput) -> Result<R
 pub(super) struct SentOffsets {
     offsets: Option<Vec<Position>>,
     partitions: Option<Vec<Position>>,
-}
-
-impl Input for SentOffsets {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        read(request).await
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct CommitInput(SentOffsets);
-
-impl Input for CommitInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        read(request).await.map(Self)
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
 }
 
 /// If a partition is named more than once, the last offset counts.
@@ -223,112 +228,159 @@ fn offsets_of(positions: &[Position], added: i64) -> Result<Offsets, Problem> {
     offsets.collect()
 }
 
-pub(super) async fn commit(
-    request: &RequestContext,
-    CommitInput(sent): &CommitInput,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let server = settings_of(session)?.server;
-    let what = match (&sent.offsets, &sent.partitions) {
-        (Some(_), Some(_)) => {
-            return Err(invalid_field("partitions", "cannot be combined with offsets").into());
-        }
-        (Some(next), None) if server == RestServer::Strimzi => Commit::Held(offsets_of(next, 0)?),
-        (Some(last_read), None) => Commit::Incremented(offsets_of(last_read, 1)?),
-        (None, Some(next)) => Commit::Held(offsets_of(next, 0)?),
-        (None, None) => Commit::Delivered,
-    };
-    if !matches!(&what, Commit::Held(offsets) | Commit::Incremented(offsets) if offsets.is_empty())
-    {
-        match session
-            .handle()
-            .commit(what, request.times().work_deadline)
-            .await
-        {
-            Ok(committed) if committed.not_assigned.is_empty() => {}
-            // A success would confirm all offsets. Confluent's proxy reports a `CommitFailedException` with
-            // this number.
-            Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
-                let detail = "At least one offset was not committed, because it may be from before an operator moved the group or the topic was created again. Poll again, and commit the records that you get then.";
-                return Err(illegal_state(detail).numbered(REFUSED).into());
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(match server {
+pub(super) async fn commit(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let sent: SentOffsets = read(request).await?;
+    Ok(match request.call_owner(to, sent).await? {
         RestServer::Confluent => Reply::new(JSON, "[]"),
         RestServer::Strimzi | RestServer::Karapace => Reply::no_content(),
     })
 }
 
-pub(super) async fn committed(
-    request: &RequestContext,
-    NamedPartitions(named): &NamedPartitions,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let committed = request
-        .admin()
-        .committed(session.handle().spec().group_id.clone(), None)
-        .await?;
-    let offsets = named.iter().filter(|at| !at.topic.is_reserved() && request.caller().can_read_some(&at.topic)).filter_map(|at| {
-        let (offset, metadata) = committed.get(&at)?;
-        Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
-    });
-    Ok(Reply::json(
-        &json!({"offsets": offsets.collect::<Value>()}),
-    )?)
+/// Commits the offsets, and returns the server that the instance imitates.
+impl OwnerCall for SentOffsets {
+    const NAME: &'static str = "instance/commit";
+
+    type To = ToInstance;
+    type Output = RestServer;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        let session = here.target;
+        let server = settings_of(session)?.server;
+        let what = match (&self.offsets, &self.partitions) {
+            (Some(_), Some(_)) => {
+                return Err(invalid_field("partitions", "cannot be combined with offsets").into());
+            }
+            (Some(next), None) if server == RestServer::Strimzi => {
+                Commit::Held(offsets_of(next, 0)?)
+            }
+            (Some(last_read), None) => Commit::Incremented(offsets_of(last_read, 1)?),
+            (None, Some(next)) => Commit::Held(offsets_of(next, 0)?),
+            (None, None) => Commit::Delivered,
+        };
+        if !matches!(&what, Commit::Held(offsets) | Commit::Incremented(offsets) if offsets.is_empty())
+        {
+            match session.handle().commit(what, here.call.deadline()).await {
+                Ok(committed) if committed.not_assigned.is_empty() => {}
+                // A success would confirm all offsets. Confluent's proxy reports a `CommitFailedException` with
+                // this number.
+                Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
+                    let detail = "At least one offset was not committed, because it may be from before an operator moved the group or the topic was created again. Poll again, and commit the records that you get then.";
+                    return Err(illegal_state(detail).numbered(REFUSED).into());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(server)
+    }
 }
 
-pub(super) async fn seek(
-    request: &RequestContext,
-    sent: &SentOffsets,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let positions = sent.offsets.as_ref().or(sent.partitions.as_ref());
-    let offsets = offsets_of(
-        positions.ok_or_else(|| invalid_field("offsets", "is required"))?,
-        0,
-    )?;
+pub(super) async fn committed(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let named = read_partitions(request).await?;
+    let offsets = request.call_owner(to, GetCommitted(named)).await?;
+    Reply::json(&json!({"offsets": offsets}))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetCommitted(Partitions);
+
+impl OwnerCall for GetCommitted {
+    const NAME: &'static str = "instance/offsets";
+
+    type To = ToInstance;
+    type Output = Vec<Value>;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        let caller = here.call.caller();
+        let admin = Admin {
+            kafka: &here.node.kafka,
+            identity: caller.kafka_identity(),
+            deadline: here.call.deadline(),
+        };
+        let group = here.target.handle().spec().group_id.clone();
+        let committed = admin.committed(group, None).await?;
+        let is_visible =
+            |at: &TopicPartition| !at.topic.is_reserved() && caller.can_read_some(&at.topic);
+        let offsets = self.0.iter().filter(is_visible).filter_map(|at| {
+            let (offset, metadata) = committed.get(&at)?;
+            Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
+        });
+        Ok(offsets.collect())
+    }
+}
+
+pub(super) async fn seek(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let sent: SentOffsets = read(request).await?;
+    let positions = sent.offsets.or(sent.partitions);
+    let positions = positions.ok_or_else(|| invalid_field("offsets", "is required"))?;
+    let offsets = offsets_of(&positions, 0)?;
     let targets = offsets
         .iter()
         .map(|(at, offset)| (at, SeekTarget::Offset(*offset)));
-    seek_when_assigned(request, targets.collect(), session).await
+    request
+        .call_owner(to, SeekWhenAssigned(targets.collect()))
+        .await?;
+    Ok(Reply::no_content())
 }
 
-pub(super) async fn seek_to_beginning(
-    request: &RequestContext,
-    named: &NamedPartitions,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let targets = named.0.iter().map(|at| (at, SeekTarget::Earliest));
-    seek_when_assigned(request, targets.collect(), session).await
+pub(super) async fn seek_to_beginning(request: &mut RequestContext) -> Result<Reply, Problem> {
+    seek_named(request, SeekTarget::Earliest).await
 }
 
-pub(super) async fn seek_to_end(
-    request: &RequestContext,
-    named: &NamedPartitions,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let targets = named.0.iter().map(|at| (at, SeekTarget::Latest));
-    seek_when_assigned(request, targets.collect(), session).await
+pub(super) async fn seek_to_end(request: &mut RequestContext) -> Result<Reply, Problem> {
+    seek_named(request, SeekTarget::Latest).await
 }
 
-/// Clients seek right after they have subscribed, when the group has not assigned anything yet.
-async fn seek_when_assigned(
-    request: &RequestContext,
-    targets: PartitionMap<SeekTarget>,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let handle = session.handle();
-    let deadline = request.times().work_deadline;
-    if !targets.is_empty() {
+async fn seek_named(request: &mut RequestContext, target: SeekTarget) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let named = read_partitions(request).await?;
+    let targets = named.iter().map(|at| (at, target));
+    request
+        .call_owner(to, SeekWhenAssigned(targets.collect()))
+        .await?;
+    Ok(Reply::no_content())
+}
+
+/// A seek that waits for the partitions. Clients seek right after they have subscribed, when the group
+/// has not assigned anything yet.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SeekWhenAssigned(PartitionMap<SeekTarget>);
+
+impl OwnerCall for SeekWhenAssigned {
+    const NAME: &'static str = "instance/positions";
+
+    type To = ToInstance;
+    type Output = ();
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let handle = here.target.handle();
+        let deadline = here.call.deadline();
         let until = deadline.min(Deadline::after(ASSIGNMENT_TIMEOUT));
         match handle.wait_until_ready(ResumeFrom::Position, until).await {
             // The seek gives these partitions their start.
             Ok(_) | Err(SessionError::Kafka(KafkaError::NoCommittedOffset(_))) => {}
             Err(error) => return Err(error.into()),
         }
-        handle.seek(Seek::Partitions(targets), deadline).await?;
+        handle
+            .seek(Seek::Partitions(self.0.clone()), deadline)
+            .await?;
+        Ok(())
     }
-    Ok(Reply::no_content())
 }

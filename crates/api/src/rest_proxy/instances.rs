@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use sluice_actors::{Commit, ResumeFrom, Seek};
-use sluice_cluster::ownership::{
-    DeleteReason, Error, SessionLeft, SubscribeResult, compile_pattern,
-};
+use sluice_cluster::operations::TargetGone;
+use sluice_cluster::ownership::{DeleteReason, Error, SessionLeft, compile_pattern};
 use sluice_formats::needs_schema;
 use sluice_kafka::SeekTarget;
-use sluice_raft::SessionView;
 use sluice_runtime::Deadline;
 use sluice_types::{
     AssignmentMode, IsolationLevel, OffsetReset, PartitionMap, ProtobufJson, RestInstance,
@@ -26,6 +23,7 @@ use uuid::Uuid;
 use super::errors::{Numbered, illegal_state};
 use super::input::{EmbeddedFormat, Lenient, Position, parameter, read};
 use crate::prelude::*;
+use crate::sessions::{NewSession, SessionToDelete, ToSession};
 
 const MAX_NAME_LENGTH: usize = 249;
 pub(super) const MAX_WAIT_MS: u64 = 300_000;
@@ -62,15 +60,14 @@ struct CreateBody {
     max_records: Option<Lenient<u32>>,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct Create {
-    id: ConsumerId,
+/// The instance that a request creates.
+struct NewInstance {
     name: String,
     base_url: String,
-    spec: SessionSpec,
+    session: NewSession,
 }
 
-impl Create {
+impl NewInstance {
     async fn read(request: &mut RequestContext) -> Result<Self, Problem> {
         let group: GroupId = parameter(request, "group")?.ok_or(Error::ConsumerNotFound)?;
         let body: CreateBody = read(request).await?;
@@ -84,7 +81,6 @@ impl Create {
         check_length(name.chars().count(), MAX_NAME_LENGTH)
             .map_err(|it| invalid_field("name", it))?;
         let id = ConsumerId::named(&group, &name);
-        request.set_consumer_id(id.clone());
         let state = request.state();
         let replaces = state.config.rest_proxy.replaces;
         // Adding 1 by mistake loses a record, so Strimzi's name counts first.
@@ -148,157 +144,112 @@ impl Create {
                 ..SessionOptions::default()
             },
         };
-        Ok(Self {
+        let session = NewSession {
             id,
+            spec,
+            resume_from: ResumeFrom::Position,
+        };
+        Ok(Self {
             name,
             base_url,
-            spec,
+            session,
         })
     }
 }
 
-impl Input for Create {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        Self::read(request)
-            .await
-            .map_err(|problem| match problem.code.info().status.as_u16() {
-                422 => problem.numbered(42204),
-                _ => problem,
-            })
+pub(super) async fn create(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let instance = NewInstance::read(request).await;
+    let instance = instance.map_err(|problem| match problem.code.info().status.as_u16() {
+        422 => problem.numbered(42204),
+        _ => problem,
+    })?;
+    let group = utf8_percent_encode(instance.session.spec.group_id.as_str(), RESERVED);
+    let name = utf8_percent_encode(&instance.name, RESERVED);
+    let base_uri = format!("{}/consumers/{group}/instances/{name}", instance.base_url);
+    request.call_owner(instance.session, Create).await?;
+    Reply::json(&json!({"instance_id": instance.name, "base_uri": base_uri}))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Create;
+
+impl OwnerCall for Create {
+    const NAME: &'static str = "instance/create";
+
+    type To = NewSession;
+    type Output = ();
+
+    fn effect(&self) -> Effect {
+        Effect::Read
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        crate::sessions::set_creator(&mut self.spec, request.caller());
+    async fn resolve(
+        &mut self,
+        to: &mut NewSession,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        crate::sessions::set_creator(&mut to.spec, call.caller());
         Ok(())
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
+    fn required_rights<'a>(&'a self, to: &'a NewSession) -> RequiredRights<'a> {
         RequiredRights {
-            group: Some(&self.spec.group_id),
+            group: Some(&to.spec.group_id),
             ..RequiredRights::default()
         }
     }
-}
 
-impl RoutedInput for Create {
-    type Target = SubscribeResult;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
-        let id = self.id.clone();
-        let spec = self.spec.clone();
-        let deadlines = request.times().subscribe_deadlines();
-        let ownership = &request.state().ownership;
-        ownership
-            .subscribe(id, spec, ResumeFrom::Position, deadlines, request.routed())
-            .await
+    /// The session is created when it is located.
+    async fn run(&self, _: Here<'_, NewSession>) -> Result<Self::Output, CallError> {
+        Ok(())
     }
-}
-
-pub(super) async fn create(
-    _: &RequestContext,
-    input: &Create,
-    _: &SubscribeResult,
-) -> Result<Reply, HandlerError> {
-    let [group, name] =
-        [input.spec.group_id.as_str(), &input.name].map(|it| utf8_percent_encode(it, RESERVED));
-    let base_uri = format!("{}/consumers/{group}/instances/{name}", input.base_url);
-    Ok(Reply::json(
-        &json!({"instance_id": input.name, "base_uri": base_uri}),
-    )?)
 }
 
 /// Returns the id of the session whose instance the path names.
-pub(super) fn path_instance(request: &mut RequestContext) -> Result<ConsumerId, Problem> {
+pub(super) fn path_instance(request: &RequestContext) -> Result<ConsumerId, Problem> {
     let group = parameter::<GroupId>(request, "group").ok().flatten();
     let named = group.zip(parameter::<String>(request, "instance")?);
     let (group, name) = named.ok_or(Error::ConsumerNotFound)?;
-    let id = ConsumerId::named(&group, &name);
-    request.set_consumer_id(id.clone());
-    Ok(id)
+    Ok(ConsumerId::named(&group, &name))
 }
 
-/// The input of a request whose body means nothing.
+/// A running instance. Every call renews it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct NoBody;
+pub(super) struct ToInstance(ToSession);
 
-impl Input for NoBody {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.read_json().await.map(|_| Self)
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
+impl ToInstance {
+    pub(super) fn in_path(request: &RequestContext) -> Result<Self, Problem> {
+        Ok(Self(ToSession(path_instance(request)?)))
     }
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct ToInstance<P>(ConsumerId, P);
+impl Recipient for ToInstance {
+    const COUNTS_REQUESTS: bool = true;
 
-impl<P: Input> Input for ToInstance<P> {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        Ok(Self(path_instance(request)?, P::parse(request).await?))
-    }
-
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.1.resolve(request).await
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.1.required_rights()
-    }
-}
-
-impl<P: Input + Serialize + DeserializeOwned> RoutedInput for ToInstance<P> {
+    type Node = Services;
     type Target = LocalSession;
 
-    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
-        let deadline = request.times().wait_deadline;
-        request.find_session(&self.0, deadline).await
+    fn consumer_id(&self) -> Option<&ConsumerId> {
+        self.0.consumer_id()
+    }
+
+    async fn locate(
+        &self,
+        node: &Services,
+        call: &mut Call<'_>,
+    ) -> Result<Located<Self::Target>, CallError> {
+        let located = self.0.locate(node, call).await?;
+        if let Located::Here(session) = &located {
+            session.handle().renew();
+        }
+        Ok(located)
     }
 }
 
-/// Serves a request to an instance on its owner. Every request renews the instance.
-pub(super) async fn serve_instance<P: Input + Serialize + DeserializeOwned>(
-    request: RequestContext,
-    run: impl AsyncFn(&RequestContext, &P, &LocalSession) -> Result<Reply, HandlerError>,
-) -> Result<Reply, Problem> {
-    let run = async |request: &RequestContext, input: &ToInstance<P>, session: &LocalSession| {
-        session.handle().renew();
-        run(request, &input.1, session).await
-    };
-    serve_at_owner(request, run).await
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Delete(ConsumerId);
-
-impl Input for Delete {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        Ok(Self(ToInstance::<NoBody>::parse(request).await?.0))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-impl RoutedInput for Delete {
-    type Target = SessionView;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let ownership = &request.state().ownership;
-        let deadline = request.times().work_deadline;
-        ownership
-            .find_to_delete(&self.0, deadline, request.routed())
-            .await
-    }
-}
-
-pub(super) async fn delete(
-    request: &RequestContext,
-    _: &Delete,
-    session: &SessionView,
-) -> Result<Reply, HandlerError> {
+pub(super) async fn delete(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let session = SessionToDelete::Own(path_instance(request)?);
+    request.read_json().await?;
     crate::sessions::delete(request, session, DeleteReason::Requested).await
 }
 
@@ -319,7 +270,8 @@ struct SubscribeBody {
     topic_pattern: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+/// The new subscription of an instance. Without a selector, it has none.
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Subscribe {
     selector: Option<TopicSelector>,
     names: Vec<TopicName>,
@@ -327,86 +279,94 @@ pub(super) struct Subscribe {
     filter: ReadFilter,
 }
 
-impl Input for Subscribe {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body: SubscribeBody = read(request).await?;
-        let names: Vec<TopicName> = body.topics.iter().flatten().cloned().collect();
-        let selector = match body.topic_pattern {
-            Some(_) if !names.is_empty() => return Err(illegal_state(EXCLUSIVE)),
-            Some(pattern) => {
-                compile_pattern(&pattern).map_err(|it| invalid_field("topic_pattern", it))?;
-                Some(TopicSelector::Pattern(pattern))
-            }
-            None if body.topics.is_none() || names.len() > MAX_TOPICS => {
-                return Err(invalid_field(
-                    "topics",
-                    format!("or topic_pattern is required, with at most {MAX_TOPICS} topics"),
-                ));
-            }
-            None => (!names.is_empty()).then(|| TopicSelector::Names(names.clone())),
-        };
-        Ok(Self {
-            selector,
-            names,
-            filter: ReadFilter::default(),
-        })
+pub(super) async fn subscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let body: SubscribeBody = read(request).await?;
+    let names: Vec<TopicName> = body.topics.iter().flatten().cloned().collect();
+    let selector = match body.topic_pattern {
+        Some(_) if !names.is_empty() => return Err(illegal_state(EXCLUSIVE)),
+        Some(pattern) => {
+            compile_pattern(&pattern).map_err(|it| invalid_field("topic_pattern", it))?;
+            Some(TopicSelector::Pattern(pattern))
+        }
+        None if body.topics.is_none() || names.len() > MAX_TOPICS => {
+            return Err(invalid_field(
+                "topics",
+                format!("or topic_pattern is required, with at most {MAX_TOPICS} topics"),
+            ));
+        }
+        None => (!names.is_empty()).then(|| TopicSelector::Names(names.clone())),
+    };
+    let subscribe = Subscribe {
+        selector,
+        names,
+        filter: ReadFilter::default(),
+    };
+    request.call_owner(to, subscribe).await?;
+    Ok(Reply::no_content())
+}
+
+pub(super) async fn unsubscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    request.read_json().await?;
+    request.call_owner(to, Subscribe::default()).await?;
+    Ok(Reply::no_content())
+}
+
+impl OwnerCall for Subscribe {
+    const NAME: &'static str = "instance/subscribe";
+
+    type To = ToInstance;
+    type Output = ();
+
+    fn effect(&self) -> Effect {
+        Effect::Write
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.filter = request.caller().read_filter(Filter::default(), &self.names);
+    async fn resolve(
+        &mut self,
+        _: &mut ToInstance,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        self.filter = call.caller().read_filter(Filter::default(), &self.names);
         Ok(())
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
+    fn required_rights<'a>(&'a self, _: &'a ToInstance) -> RequiredRights<'a> {
         RequiredRights::reading(&self.names, &self.filter)
     }
-}
 
-pub(super) async fn subscribe(
-    request: &RequestContext,
-    input: &Subscribe,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    match &input.selector {
-        Some(_) if is_assigned(session) => Err(illegal_state(EXCLUSIVE).into()),
-        Some(selector) if session.handle().spec().options.selector.as_ref() == Some(selector) => {
-            Ok(Reply::no_content())
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        let session = here.target;
+        match &self.selector {
+            Some(_) if is_assigned(session) => Err(illegal_state(EXCLUSIVE).into()),
+            Some(_) if session.handle().spec().options.selector == self.selector => Ok(()),
+            selector => select(here, selector.clone()).await,
         }
-        selector => select(request, selector.clone(), session).await,
     }
-}
-
-pub(super) async fn unsubscribe(
-    request: &RequestContext,
-    _: &NoBody,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    select(request, None, session).await
 }
 
 async fn select(
-    request: &RequestContext,
+    here: Here<'_, ToInstance>,
     selector: Option<TopicSelector>,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let ownership = &request.state().ownership;
-    let deadline = request.times().work_deadline;
+) -> Result<(), CallError> {
+    let ownership = &here.node.ownership;
+    let session = here.target;
+    let deadline = here.call.deadline();
     let mut spec = session.handle().spec().clone();
     spec.topics = Vec::new();
     spec.options.selector = selector;
     let spec = ownership
-        .select_topics(spec, request.caller(), deadline)
+        .select_topics(spec, here.call.caller(), deadline)
         .await?;
     commit_before_change(session, deadline).await?;
     ownership.resubscribe(session, spec, deadline).await?;
-    Ok(Reply::no_content())
+    Ok(())
 }
 
 /// Commits as Java's consumer does. If that fails, the last response is repeated.
-async fn commit_before_change(
-    session: &LocalSession,
-    deadline: Deadline,
-) -> Result<(), HandlerError> {
+async fn commit_before_change(session: &LocalSession, deadline: Deadline) -> Result<(), CallError> {
     let handle = session.handle();
     if handle.spec().auto_commit && !handle.assignment().await?.assignment.is_empty() {
         let _ = handle.commit(Commit::Delivered, deadline).await;
@@ -414,24 +374,41 @@ async fn commit_before_change(
     Ok(())
 }
 
-pub(super) async fn subscription(
-    _: &RequestContext,
-    _: &NoBody,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let spec = session.handle().spec();
-    let mut response = match &spec.options.selector {
-        Some(TopicSelector::Names(names)) => json!({"topics": names}),
-        Some(TopicSelector::Pattern(_)) | None => json!({"topics": spec.topics}),
-    };
-    if settings_of(session)?.server == RestServer::Strimzi {
-        let assigned = session.handle().assignment().await?.assignment;
-        let topics = assigned.topics().iter();
-        response["partitions"] = topics
-            .map(|(topic, numbers)| json!({topic.as_str(): numbers}))
-            .collect();
+pub(super) async fn subscription(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    request.read_json().await?;
+    Reply::json(&request.call_owner(to, GetSubscription).await?)
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetSubscription;
+
+impl OwnerCall for GetSubscription {
+    const NAME: &'static str = "instance/subscription";
+
+    type To = ToInstance;
+    type Output = Value;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
     }
-    Ok(Reply::json(&response)?)
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        let session = here.target;
+        let spec = session.handle().spec();
+        let mut response = match &spec.options.selector {
+            Some(TopicSelector::Names(names)) => json!({"topics": names}),
+            Some(TopicSelector::Pattern(_)) | None => json!({"topics": spec.topics}),
+        };
+        if settings_of(session)?.server == RestServer::Strimzi {
+            let assigned = session.handle().assignment().await?.assignment;
+            let topics = assigned.topics().iter();
+            response["partitions"] = topics
+                .map(|(topic, numbers)| json!({topic.as_str(): numbers}))
+                .collect();
+        }
+        Ok(response)
+    }
 }
 
 #[derive(Deserialize)]
@@ -439,26 +416,17 @@ pub(super) struct PartitionsBody {
     partitions: Vec<Position>,
 }
 
-/// The partitions in a body. The request needs no right for them.
-#[derive(Serialize, Deserialize)]
-pub(super) struct NamedPartitions(pub(super) Partitions);
-
-impl Input for NamedPartitions {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body: PartitionsBody = read(request).await?;
-        let partitions: Partitions = body.partitions.iter().map(Position::at).collect();
-        if partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
-            Ok(Self(partitions))
-        } else {
-            Err(invalid_field(
-                "partitions",
-                format!("must have at most 10,000 partitions of {MAX_TOPICS} topics"),
-            ))
-        }
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
+/// Returns the partitions in the body.
+pub(super) async fn read_partitions(request: &mut RequestContext) -> Result<Partitions, Problem> {
+    let body: PartitionsBody = read(request).await?;
+    let partitions: Partitions = body.partitions.iter().map(Position::at).collect();
+    if partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
+        Ok(partitions)
+    } else {
+        Err(invalid_field(
+            "partitions",
+            format!("must have at most 10,000 partitions of {MAX_TOPICS} topics"),
+        ))
     }
 }
 
@@ -469,87 +437,112 @@ pub(super) struct Assign {
     filter: ReadFilter,
 }
 
-impl Input for Assign {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let NamedPartitions(partitions) = NamedPartitions::parse(request).await?;
-        Ok(Self {
-            partitions,
-            filter: ReadFilter::default(),
-        })
-    }
-
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        let topics: Vec<_> = self.partitions.topics().keys().cloned().collect();
-        self.filter = request.caller().read_filter(Filter::default(), &topics);
-        Ok(())
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::reading(self.partitions.topics().keys(), &self.filter)
-    }
-}
-
-pub(super) async fn assign(
-    request: &RequestContext,
-    input: &Assign,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let handle = session.handle();
-    let deadline = request.times().work_deadline;
-    if is_subscribed(session) {
-        return Err(illegal_state(EXCLUSIVE).into());
-    }
-    if input.partitions.is_empty() {
-        return select(request, None, session).await;
-    }
-    let applied = RequiredRights {
-        filter: Some(&handle.spec().options.filter),
-        ..input.required_rights()
+pub(super) async fn assign(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    let assign = Assign {
+        partitions: read_partitions(request).await?,
+        filter: ReadFilter::default(),
     };
-    if !request.caller().has_rights(&applied) {
-        // The session is opened again with the filter for these topics, and is found again.
-        let mut spec = handle.spec().clone();
-        spec.options.filter = input.filter.clone();
-        commit_before_change(session, deadline).await?;
-        request
-            .state()
-            .ownership
-            .resubscribe(session, spec, deadline)
-            .await?;
-        return Err(HandlerError::SessionLeft(SessionLeft::Ended));
-    }
-    let before = if is_assigned(session) {
-        handle.positions(deadline).await.ok()
-    } else {
-        None
-    };
-    let before = before.map(|it| it.offsets).unwrap_or_default();
-    if before.partitions() == input.partitions {
-        return Ok(Reply::no_content());
-    }
-    commit_before_change(session, deadline).await?;
-    handle.assign(input.partitions.clone(), deadline).await?;
-    // An assignment starts at the committed offsets, but Java's consumer keeps its positions.
-    let kept = before
-        .iter()
-        .filter(|(at, _)| input.partitions.contains(at));
-    let kept: PartitionMap<_> = kept.map(|(at, it)| (at, SeekTarget::Offset(*it))).collect();
-    if !kept.is_empty() {
-        handle.seek(Seek::Partitions(kept), deadline).await?;
-    }
+    request.call_owner(to, assign).await?;
     Ok(Reply::no_content())
 }
 
-pub(super) async fn assignment(
-    _: &RequestContext,
-    _: &NoBody,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let assigned = session.handle().assignment().await?.assignment;
+impl OwnerCall for Assign {
+    const NAME: &'static str = "instance/assign";
+
+    type To = ToInstance;
+    type Output = ();
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn resolve(
+        &mut self,
+        _: &mut ToInstance,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        let topics: Vec<_> = self.partitions.topics().keys().cloned().collect();
+        self.filter = call.caller().read_filter(Filter::default(), &topics);
+        Ok(())
+    }
+
+    fn required_rights<'a>(&'a self, _: &'a ToInstance) -> RequiredRights<'a> {
+        RequiredRights::reading(self.partitions.topics().keys(), &self.filter)
+    }
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        let session = here.target;
+        let handle = session.handle();
+        let deadline = here.call.deadline();
+        if is_subscribed(session) {
+            return Err(illegal_state(EXCLUSIVE).into());
+        }
+        if self.partitions.is_empty() {
+            return select(here, None).await;
+        }
+        let applied = RequiredRights {
+            filter: Some(&handle.spec().options.filter),
+            ..self.required_rights(here.to)
+        };
+        if !here.call.caller().has_rights(&applied) {
+            // The session is opened again with the filter for these topics, and is found again.
+            let mut spec = handle.spec().clone();
+            spec.options.filter = self.filter.clone();
+            commit_before_change(session, deadline).await?;
+            here.node
+                .ownership
+                .resubscribe(session, spec, deadline)
+                .await?;
+            let gone = TargetGone::SessionLeft(SessionLeft::Ended);
+            return Err(CallError::TargetGone(gone));
+        }
+        let before = if is_assigned(session) {
+            handle.positions(deadline).await.ok()
+        } else {
+            None
+        };
+        let before = before.map(|it| it.offsets).unwrap_or_default();
+        if before.partitions() == self.partitions {
+            return Ok(());
+        }
+        commit_before_change(session, deadline).await?;
+        handle.assign(self.partitions.clone(), deadline).await?;
+        // An assignment starts at the committed offsets, but Java's consumer keeps its positions.
+        let kept = before.iter().filter(|(at, _)| self.partitions.contains(at));
+        let kept: PartitionMap<_> = kept.map(|(at, it)| (at, SeekTarget::Offset(*it))).collect();
+        if !kept.is_empty() {
+            handle.seek(Seek::Partitions(kept), deadline).await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn assignment(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToInstance::in_path(request)?;
+    request.read_json().await?;
+    let assigned = request.call_owner(to, GetAssignment).await?;
     let partitions = assigned
         .iter()
         .map(|at| json!({"topic": at.topic, "partition": at.partition}));
-    Ok(Reply::json(
-        &json!({"partitions": partitions.collect::<Value>()}),
-    )?)
+    Reply::json(&json!({"partitions": partitions.collect::<Value>()}))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetAssignment;
+
+impl OwnerCall for GetAssignment {
+    const NAME: &'static str = "instance/assignment";
+
+    type To = ToInstance;
+    type Output = Partitions;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+        Ok(here.target.handle().assignment().await?.assignment)
+    }
 }

@@ -26,8 +26,6 @@ mod resources;
 mod tests;
 mod writing;
 
-use sluice_http::routing::poll_route;
-
 use crate::prelude::*;
 
 macro_rules! instance {
@@ -42,7 +40,6 @@ macro_rules! cluster {
     };
 }
 
-use instances::serve_instance;
 use records::serve_records;
 
 const V2_TYPE: &str = "application/vnd.kafka.v2+json";
@@ -81,10 +78,17 @@ pub(crate) static V3: ApiDefinition = ApiDefinition {
     routes: &V3_ROUTES,
 };
 
-pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
-    routes: &[&poll_route::<consume::AcceptedFormats>()],
-    ..ApiDefinition::FOR_PEERS
-};
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
+    PeerRoute::call::<instances::Create>(WhenBusy::Refuse(Activity::Subscribe)),
+    PeerRoute::call::<instances::Subscribe>(WhenBusy::Refuse(Activity::Subscribe)),
+    PeerRoute::call::<instances::GetSubscription>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<instances::Assign>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<instances::GetAssignment>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<consume::PollRecords>(WhenBusy::Refuse(Activity::Poll)),
+    PeerRoute::call::<consume::SentOffsets>(WhenBusy::Acknowledge),
+    PeerRoute::call::<consume::GetCommitted>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<consume::SeekWhenAssigned>(WhenBusy::Refuse(Activity::Other)),
+];
 
 #[rustfmt::skip]
 static V2_ROUTES: [&sluice_http::route::Route; 24] = [
@@ -98,19 +102,19 @@ static V2_ROUTES: [&sluice_http::route::Route; 24] = [
     operation!(POST "/topics/{topic}", WriteOnce Produce, serve_here(produce::produce), when_busy: Refuse(Write)),
     operation!(POST "/topics/{topic}/partitions/{partition}", WriteOnce Produce, serve_here(produce::produce), when_busy: Refuse(Write)),
     operation!(POST "/admin/topics", WriteOnce CreateTopic, serve_here(resources::create_topic)),
-    operation!(POST "/consumers/{group}", Read Subscribe AtOwner, serve_at_owner(instances::create), when_busy: Refuse(Subscribe)),
-    operation!(DELETE instance!(""), Delete Delete AtOwner, serve_at_owner(instances::delete), when_busy: Serve),
-    operation!(GET instance!("/subscription"), Read View AtOwner, serve_instance(instances::subscription)),
-    operation!(POST instance!("/subscription"), Write Subscribe AtOwner, serve_instance(instances::subscribe), when_busy: Refuse(Subscribe)),
-    operation!(DELETE instance!("/subscription"), Write Subscribe AtOwner, serve_instance(instances::unsubscribe), when_busy: Refuse(Subscribe)),
-    operation!(GET instance!("/assignments"), Read View AtOwner, serve_instance(instances::assignment)),
-    operation!(POST instance!("/assignments"), Write Assign AtOwner, serve_instance(instances::assign)),
-    operation!(GET instance!("/records"), Poll Consume, serve_here(consume::poll), when_busy: Refuse(Poll)),
-    operation!(GET instance!("/offsets"), Read View AtOwner, serve_instance(consume::committed)),
-    operation!(POST instance!("/offsets"), Write Commit AtOwner, serve_instance(consume::commit), when_busy: Acknowledge),
-    operation!(POST instance!("/positions"), Write Seek AtOwner, serve_instance(consume::seek)),
-    operation!(POST instance!("/positions/beginning"), Write Seek AtOwner, serve_instance(consume::seek_to_beginning)),
-    operation!(POST instance!("/positions/end"), Write Seek AtOwner, serve_instance(consume::seek_to_end)),
+    operation!(POST "/consumers/{group}", Read Subscribe, serve_routed(instances::create), when_busy: Refuse(Subscribe)),
+    operation!(DELETE instance!(""), Delete Delete, serve_routed(instances::delete), when_busy: Serve),
+    operation!(GET instance!("/subscription"), Read View, serve_routed(instances::subscription)),
+    operation!(POST instance!("/subscription"), Write Subscribe, serve_routed(instances::subscribe), when_busy: Refuse(Subscribe)),
+    operation!(DELETE instance!("/subscription"), Write Subscribe, serve_routed(instances::unsubscribe), when_busy: Refuse(Subscribe)),
+    operation!(GET instance!("/assignments"), Read View, serve_routed(instances::assignment)),
+    operation!(POST instance!("/assignments"), Write Assign, serve_routed(instances::assign)),
+    operation!(GET instance!("/records"), Poll Consume, serve_routed(consume::poll), when_busy: Refuse(Poll)),
+    operation!(GET instance!("/offsets"), Read View, serve_routed(consume::committed)),
+    operation!(POST instance!("/offsets"), Write Commit, serve_routed(consume::commit), when_busy: Acknowledge),
+    operation!(POST instance!("/positions"), Write Seek, serve_routed(consume::seek)),
+    operation!(POST instance!("/positions/beginning"), Write Seek, serve_routed(consume::seek_to_beginning)),
+    operation!(POST instance!("/positions/end"), Write Seek, serve_routed(consume::seek_to_end)),
     operation!(GET instance!("/topics/{topic}"), Read View, serve_here(errors::v1_read)),
 ];
 

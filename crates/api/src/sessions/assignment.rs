@@ -1,17 +1,16 @@
 //! Returns the partitions of a session, or assigns others manually.
 
-use sluice_actors::{Assignment, SessionHandle};
+use sluice_actors::Assignment;
 
 use super::by_partition::ListedPartitions;
-use super::{READ_ERRORS, SESSION_ERRORS, serve_session};
+use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
     /// Returns the partitions that the session holds now.
     ///
     /// This does not renew the session.
-    ASSIGNMENT: GET "/api/consumers/{id}/assignment" => serve_session(assignment),
-    served: AtOwner,
+    ASSIGNMENT: GET "/api/consumers/{id}/assignment" => serve_routed(assignment),
     errors: READ_ERRORS,
     openapi: {
         operation_id = "assignment",
@@ -21,28 +20,46 @@ operation! {
 }
 
 /// The partitions that a session holds.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"assignment": {"orders": [0, 1]}, "generation": 2}))]
 #[schema(as = AssignmentResult)]
-struct AssignmentResponse {
+pub(super) struct AssignmentResponse {
     assignment: ApiPartitions,
     /// If it has changed, the assignment has changed.
     generation: i32,
 }
 
-fn respond(assigned: Assignment) -> Result<Reply, HandlerError> {
-    Ok(Reply::json(&AssignmentResponse {
-        assignment: ApiPartitions(assigned.assignment),
-        generation: assigned.generation,
-    })?)
+impl From<Assignment> for AssignmentResponse {
+    fn from(assigned: Assignment) -> Self {
+        Self {
+            assignment: ApiPartitions(assigned.assignment),
+            generation: assigned.generation,
+        }
+    }
 }
 
-async fn assignment(
-    _: &RequestContext,
-    _: &NoParameters,
-    session: &SessionHandle,
-) -> Result<Reply, HandlerError> {
-    respond(session.assignment().await?)
+async fn assignment(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    request.check_no_query()?;
+    Reply::json(&request.call_owner(to, GetAssignment).await?)
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetAssignment;
+
+impl OwnerCall for GetAssignment {
+    const NAME: &'static str = "session/assignment";
+
+    type To = ToSession;
+    type Output = AssignmentResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        Ok(here.target.handle().assignment().await?.into())
+    }
 }
 
 operation! {
@@ -51,8 +68,7 @@ operation! {
     /// The session leaves the group's rebalancing. It starts at the committed offsets or, where there
     /// are none, by its `auto_offset_reset`. To go back to the assignment of the group, replace its
     /// subscription.
-    ASSIGN: PUT "/api/consumers/{id}/assignment" => serve_session(assign),
-    served: AtOwner,
+    ASSIGN: PUT "/api/consumers/{id}/assignment" => serve_routed(assign),
     effect: Write,
     audit: Assign,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
@@ -87,46 +103,59 @@ pub(super) struct AssignRequest {
 struct PartitionList(Vec<ApiPartition>);
 
 #[derive(Serialize, Deserialize)]
-struct Assign {
+pub(super) struct Assign {
     partitions: Partitions,
     /// What the rules require for the topics of the partitions.
     #[serde(skip)]
     filter: ReadFilter,
 }
 
-impl Input for Assign {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_required_json().await?;
-        let body: AssignRequest = Fields::from_body(body, request.query_errors()).parse()?;
-        Ok(Self {
-            partitions: body.topics.0,
-            filter: ReadFilter::default(),
-        })
+async fn assign(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let body = request.read_required_json().await?;
+    let body: AssignRequest = Fields::from_body(body, request.query_errors()).parse()?;
+    let assign = Assign {
+        partitions: body.topics.0,
+        filter: ReadFilter::default(),
+    };
+    Reply::json(&request.call_owner(to, assign).await?)
+}
+
+impl OwnerCall for Assign {
+    const NAME: &'static str = "session/assign";
+
+    type To = ToSession;
+    type Output = AssignmentResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
+    async fn resolve(
+        &mut self,
+        _: &mut ToSession,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
         let topics: Vec<_> = self.partitions.topics().keys().cloned().collect();
-        self.filter = request.caller().read_filter(Filter::default(), &topics);
+        self.filter = call.caller().read_filter(Filter::default(), &topics);
         Ok(())
     }
 
     /// The session can read other topics than those that it subscribed.
-    fn required_rights(&self) -> RequiredRights<'_> {
+    fn required_rights<'a>(&'a self, _: &'a ToSession) -> RequiredRights<'a> {
         RequiredRights::reading(self.partitions.topics().keys(), &self.filter)
     }
-}
 
-async fn assign(
-    request: &RequestContext,
-    input: &Assign,
-    session: &SessionHandle,
-) -> Result<Reply, HandlerError> {
-    // The session keeps the filter that it got for the topics of its subscribe.
-    let applied = RequiredRights {
-        filter: Some(&session.spec().options.filter),
-        ..input.required_rights()
-    };
-    request.caller().check(&applied).map_err(Problem::from)?;
-    let deadline = request.times().work_deadline;
-    respond(session.assign(input.partitions.clone(), deadline).await?)
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let session = here.target.handle();
+        // The session keeps the filter that it got for the topics of its subscribe.
+        let applied = RequiredRights {
+            filter: Some(&session.spec().options.filter),
+            ..self.required_rights(here.to)
+        };
+        here.call.caller().check(&applied)?;
+        let assigning = session.assign(self.partitions.clone(), here.call.deadline());
+        Ok(assigning.await?.into())
+    }
 }

@@ -1,10 +1,10 @@
 //! Commits the offsets of a session.
 
-use sluice_actors::{Commit, SessionError, SessionHandle};
+use sluice_actors::{Commit, SessionError};
 use sluice_http::openapi::{fields_absent, fields_present};
 
 use super::by_partition::ByPartition;
-use super::{CursorText, SESSION_ERRORS, serve_session};
+use super::{CursorText, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
@@ -17,8 +17,7 @@ operation! {
     ///
     /// Partitions that the session no longer holds are not committed. If it holds none of them, the
     /// response is 409 `partition_not_assigned`.
-    COMMIT: POST "/api/consumers/{id}/commit" => serve_session(commit),
-    served: AtOwner,
+    COMMIT: POST "/api/consumers/{id}/commit" => serve_routed(commit),
     effect: Write,
     audit: Commit,
     when_busy: Acknowledge,
@@ -66,10 +65,10 @@ struct CommitRequest {
 }
 
 /// The result of a commit.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"offsets": {"orders": {"0": 10}}, "not_assigned": {"orders": [1]}, "generation": 3}))]
 #[schema(as = CommitResult)]
-struct CommitResponse {
+pub(super) struct CommitResponse {
     /// The committed offsets. They can be higher than in the request, because offsets without a
     /// record are skipped.
     offsets: ApiOffsets,
@@ -100,40 +99,43 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Commit, 
     })
 }
 
-#[derive(Serialize, Deserialize)]
-struct CommitInput(Commit);
-
-impl Input for CommitInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_json().await?;
-        parse(body, request.query_errors()).map(Self)
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
+async fn commit(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let body = request.read_json().await?;
+    let commit = parse(body, request.query_errors())?;
+    Reply::json(&request.call_owner(to, CommitOffsets(commit)).await?)
 }
 
-async fn commit(
-    request: &RequestContext,
-    CommitInput(commit): &CommitInput,
-    session: &SessionHandle,
-) -> Result<Reply, HandlerError> {
-    let deadline = request.times().work_deadline;
-    let committed = match session.commit(commit.clone(), deadline).await {
-        Err(SessionError::InvalidCursor(fault)) => {
-            let message = match commit {
-                Commit::Delivered => fault.to_owned(),
-                _ => format!("has a cursor that {fault}"),
-            };
-            return Err(invalid_field("cursor", message).into());
-        }
-        committed => committed?,
-    };
-    let not_assigned = Some(committed.not_assigned).filter(|partitions| !partitions.is_empty());
-    Ok(Reply::json(&CommitResponse {
-        offsets: ApiOffsets(committed.offsets),
-        not_assigned: not_assigned.map(ApiPartitions),
-        generation: committed.generation,
-    })?)
+#[derive(Serialize, Deserialize)]
+pub(super) struct CommitOffsets(Commit);
+
+impl OwnerCall for CommitOffsets {
+    const NAME: &'static str = "session/commit";
+
+    type To = ToSession;
+    type Output = CommitResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let session = here.target.handle();
+        let committed = match session.commit(self.0.clone(), here.call.deadline()).await {
+            Err(SessionError::InvalidCursor(fault)) => {
+                let message = match self.0 {
+                    Commit::Delivered => fault.to_owned(),
+                    _ => format!("has a cursor that {fault}"),
+                };
+                return Err(invalid_field("cursor", message).into());
+            }
+            committed => committed?,
+        };
+        let not_assigned = Some(committed.not_assigned).filter(|partitions| !partitions.is_empty());
+        Ok(CommitResponse {
+            offsets: ApiOffsets(committed.offsets),
+            not_assigned: not_assigned.map(ApiPartitions),
+            generation: committed.generation,
+        })
+    }
 }

@@ -3,15 +3,13 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use serde::Deserialize;
-use sluice_actors::ResponseWriter;
-use sluice_cluster::operations::{Call, CallError, Poll, PollOptions, PollSummary};
+use sluice_cluster::operations::Addressed;
 use sluice_cluster::ownership::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
 
 use super::response_writer::RecordsWriter;
-use super::{CursorText, SESSION_ERRORS};
+use super::{CursorText, Poll, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
@@ -26,7 +24,7 @@ operation! {
     ///
     /// A session has one poll at a time: a newer poll ends the older one with 409 `superseded`.
     /// If a client stops reading a response, its connection is closed after 5 to 20 s.
-    CONSUME: POST "/api/consumers/{id}/consume" => serve_here(consume),
+    CONSUME: POST "/api/consumers/{id}/consume" => serve_routed(consume),
     effect: Poll,
     audit: Consume,
     when_busy: Refuse(Poll),
@@ -70,45 +68,75 @@ struct ConsumeRequest {
     commit: bool,
 }
 
-/// What a poll of this API has beyond those of others.
+/// A poll of this API.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ConsumeOptions {
+pub(super) struct Consume {
+    pub(super) poll: Poll,
     pub(super) max_records: NonZeroU32,
     pub(super) headers_format: HeadersFormat,
 }
 
-impl PollOptions for ConsumeOptions {
-    const PATH: &'static str = "/calls/consume";
+/// The response to a poll, and what a stream must know of it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Polled {
+    pub(super) payload: Payload,
+    /// The positions after this response.
+    pub(super) cursor: String,
+    pub(super) generation: i32,
+}
 
-    fn for_session(
-        &self,
-        _: &LocalSession,
-    ) -> Result<(Arc<dyn ResponseWriter>, NonZeroU32), CallError> {
-        let writer = RecordsWriter(self.headers_format);
-        Ok((Arc::new(writer), self.max_records))
+impl OwnerCall for Consume {
+    const NAME: &'static str = "session/consume";
+
+    type To = ToSession;
+    type Output = Option<Polled>;
+
+    fn effect(&self) -> Effect {
+        Effect::Poll
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        self.poll.time_limit()
+    }
+
+    fn work(&self) -> Work {
+        Work::Continued
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let writer = Arc::new(RecordsWriter(self.headers_format));
+        let mut response = self.poll.run(here, writer, self.max_records).await?;
+        Ok(Some(Polled {
+            cursor: std::mem::take(&mut response.cursor),
+            generation: response.generation,
+            payload: response.into(),
+        }))
+    }
+
+    fn without_recipient(&self, error: Error, call: &Call<'_>) -> Result<Self::Output, CallError> {
+        self.poll.without_session(error, call).map(|()| None)
+    }
+
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(&mut output.as_mut()?.payload)
     }
 }
 
-pub(super) fn parse(
-    id: ConsumerId,
-    body: Option<Value>,
-    errors: FieldErrors,
-) -> Result<Poll<ConsumeOptions>, Problem> {
+pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Consume, Problem> {
     let mut fields = Fields::<ConsumeRequest>::from_body(body, errors);
     if fields.value("commit") == Some(&Value::Bool(true)) && !fields.has("after") {
         fields.refuse("commit", "requires after, the cursor that is committed");
     }
     let body = fields.parse()?;
-    Ok(Poll {
-        id,
-        wait: body.timeout_ms.millis(),
-        max_bytes: body.max_bytes_total.non_zero().into(),
-        after: body.after.map(|cursor| cursor.0),
-        commit: body.commit,
-        options: ConsumeOptions {
-            max_records: body.max_records.non_zero(),
-            headers_format: body.headers_format.0,
+    Ok(Consume {
+        poll: Poll {
+            wait: body.timeout_ms.millis(),
+            max_bytes: body.max_bytes_total.non_zero().into(),
+            after: body.after.map(|cursor| cursor.0),
+            commit: body.commit,
         },
+        max_records: body.max_records.non_zero(),
+        headers_format: body.headers_format.0,
     })
 }
 
@@ -135,30 +163,13 @@ struct ConsumeResponse {
     timestamp: i64,
 }
 
-struct Consume(Poll<ConsumeOptions>);
-
-impl Input for Consume {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let id = request.path_consumer_id()?;
-        let body = request.read_json().await?;
-        parse(id, body, request.query_errors()).map(Self)
-    }
-
-    fn work(&self) -> Work {
-        Work::Continued
-    }
-
-    fn time_limit(&self) -> TimeLimit {
-        self.0.time_limit()
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-async fn consume(request: &RequestContext, input: Consume) -> Result<Reply, Problem> {
-    Ok(poll_session(request, request.call(), &input.0).await?.0)
+async fn consume(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let body = request.read_json().await?;
+    let consume = parse(body, request.query_errors())?;
+    let consume = request.admit_call(to, consume).await?;
+    let polled = poll_session(request, request.call(), &consume).await?;
+    Ok(polled.payload.into())
 }
 
 /// Polls a session. If it had no owner for as long as the client wanted to wait, the response has
@@ -166,27 +177,27 @@ async fn consume(request: &RequestContext, input: Consume) -> Result<Reply, Prob
 /// known.
 pub(super) async fn poll_session(
     request: &RequestContext,
-    call: Call<'_>,
-    poll: &Poll<ConsumeOptions>,
-) -> Result<(Reply, PollSummary), Problem> {
-    if let Some(polled) = request.poll(call, poll).await? {
+    mut call: Call<'_>,
+    consume: &Addressed<Consume>,
+) -> Result<Polled, Problem> {
+    call.times.set_limit(consume.arguments.time_limit());
+    if let Some(polled) = request.send_call(&mut call, consume).await? {
         return Ok(polled);
     }
     let state = request.state();
-    let id = &poll.id;
+    let id = &consume.to.0;
     let new_cursor = || Some(initial_cursor(id, state.ownership.creation_stamp_of(id)?));
-    let cursor = poll.after.clone().or_else(new_cursor);
-    let summary = PollSummary {
-        record_count: 0,
+    let cursor = consume.arguments.poll.after.clone().or_else(new_cursor);
+    let response = ConsumeResponse {
         cursor: cursor.ok_or(Error::OwnerUnavailable)?,
         generation: 0,
-    };
-    let reply = Reply::json(&ConsumeResponse {
-        cursor: summary.cursor.clone(),
-        generation: summary.generation,
         hint: None,
         records: Vec::new(),
         timestamp: state.clock.now().as_millis(),
-    })?;
-    Ok((reply.with_record_count(0), summary))
+    };
+    Ok(Polled {
+        payload: json_payload(&response)?.with_record_count(0),
+        cursor: response.cursor,
+        generation: response.generation,
+    })
 }

@@ -1,37 +1,12 @@
 //! Describes and deletes a session.
 
 use sluice_actors::SnapshotState;
-use sluice_cluster::ownership::{DeleteReason, Error, SessionDescription};
-use sluice_raft::SessionView;
-use sluice_types::{Offsets, PartitionMap};
+use sluice_cluster::ownership::{DeleteReason, SessionDescription};
+use sluice_types::{AdminRight, Offsets, PartitionMap};
 
 use super::READ_ERRORS;
+use super::recipients::{SessionEntry, SessionToDelete};
 use crate::prelude::*;
-
-/// A request to describe a session, which need not run now.
-#[derive(Serialize, Deserialize)]
-struct Describe(ConsumerId);
-
-impl Input for Describe {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let id = request.path_consumer_id()?;
-        NoParameters::parse(request).await?;
-        Ok(Self(id))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-impl RoutedInput for Describe {
-    type Target = SessionView;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let ownership = &request.state().ownership;
-        ownership.find_entry(&self.0, request.routed()).await
-    }
-}
 
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
@@ -59,25 +34,20 @@ impl FailedTopic {
     }
 }
 
-/// A request to delete a session.
-#[derive(Serialize, Deserialize)]
-struct Delete(ConsumerId, DeleteReason);
-
-impl Input for Delete {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let id = request.path_consumer_id()?;
-        let (query, errors) = request.query();
-        let mut fields = Fields::<DeleteQuery>::from_query(query, errors);
-        let names = ["failed_topic", "failed_partition", "failed_offset"];
-        if let Some(given) = names.into_iter().find(|name| fields.has(name)) {
-            for name in names {
-                if !fields.has(name) {
-                    fields.add_error(name, format!("is required together with {given}"));
-                }
+fn parse_reason(request: &RequestContext) -> Result<DeleteReason, Problem> {
+    let (query, errors) = request.query();
+    let mut fields = Fields::<DeleteQuery>::from_query(query, errors);
+    let names = ["failed_topic", "failed_partition", "failed_offset"];
+    if let Some(given) = names.into_iter().find(|name| fields.has(name)) {
+        for name in names {
+            if !fields.has(name) {
+                fields.add_error(name, format!("is required together with {given}"));
             }
         }
-        let query = fields.parse()?;
-        let reason = match (
+    }
+    let query = fields.parse()?;
+    Ok(
+        match (
             query.failed_topic,
             query.failed_partition,
             query.failed_offset,
@@ -86,24 +56,8 @@ impl Input for Delete {
                 DeleteReason::FailedOn(TopicPartition { topic, partition }, offset.0)
             }
             _ => DeleteReason::Requested,
-        };
-        Ok(Self(id, reason))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
-}
-
-impl RoutedInput for Delete {
-    type Target = SessionView;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let deadline = request.times().work_deadline;
-        let routed = request.routed();
-        let ownership = &request.state().ownership;
-        ownership.find_to_delete(&self.0, deadline, routed).await
-    }
+        },
+    )
 }
 
 operation! {
@@ -115,8 +69,7 @@ operation! {
     /// A client that stops because it cannot process a record commits the records before it, and
     /// names it with all three parameters. If that happens repeatedly, the alert `crash_loop` shows
     /// the record to operators.
-    DELETE: DELETE "/api/consumers/{id}" => serve_at_owner(delete_for_reason),
-    served: AtOwner,
+    DELETE: DELETE "/api/consumers/{id}" => serve_routed(delete_for_reason),
     effect: Delete,
     audit: Delete,
     when_busy: Serve,
@@ -130,33 +83,63 @@ operation! {
     }
 }
 
-async fn delete_for_reason(
-    request: &RequestContext,
-    Delete(_, reason): &Delete,
-    session: &SessionView,
-) -> Result<Reply, HandlerError> {
-    delete(request, session, reason.clone()).await
+async fn delete_for_reason(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let id = request.path_consumer_id()?;
+    let reason = parse_reason(request)?;
+    delete(request, SessionToDelete::Own(id), reason).await
 }
 
 pub(crate) async fn delete(
-    request: &RequestContext,
-    session: &SessionView,
+    request: &mut RequestContext,
+    session: SessionToDelete,
     reason: DeleteReason,
-) -> Result<Reply, HandlerError> {
-    let ownership = &request.state().ownership;
-    let deadline = request.times().work_deadline;
-    ownership
-        .delete_session(session.clone(), reason, deadline)
-        .await?;
+) -> Result<Reply, Problem> {
+    match request.call_owner(session, Delete(reason)).await {
+        // An attempt whose response was lost has deleted it.
+        Err(problem)
+            if problem.code == Code::ConsumerNotFound && request.routed().may_be_applied => {}
+        deleted => deleted?,
+    }
     Ok(Reply::no_content())
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Delete(DeleteReason);
+
+impl OwnerCall for Delete {
+    const NAME: &'static str = "session/delete";
+
+    type To = SessionToDelete;
+    type Output = ();
+
+    fn effect(&self) -> Effect {
+        Effect::Delete
+    }
+
+    fn required_rights<'a>(&'a self, to: &'a SessionToDelete) -> RequiredRights<'a> {
+        let admin = match to {
+            SessionToDelete::Own(_) => None,
+            SessionToDelete::Any(_) => Some(AdminRight::Write),
+        };
+        RequiredRights {
+            admin,
+            ..RequiredRights::default()
+        }
+    }
+
+    async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, CallError> {
+        let ownership = &here.node.ownership;
+        let deleting =
+            ownership.delete_session(here.target.clone(), self.0.clone(), here.call.deadline());
+        Ok(deleting.await?)
+    }
 }
 
 operation! {
     /// The session.
     ///
     /// This does not renew the session.
-    DESCRIBE: GET "/api/consumers/{id}" => serve_at_owner(describe),
-    served: AtOwner,
+    DESCRIBE: GET "/api/consumers/{id}" => serve_routed(describe),
     errors: READ_ERRORS,
     openapi: {
         operation_id = "describe",
@@ -165,17 +148,34 @@ operation! {
     }
 }
 
-async fn describe(
-    request: &RequestContext,
-    _: &Describe,
-    session: &SessionView,
-) -> Result<Reply, HandlerError> {
-    let deadline = request.times().work_deadline;
-    let ownership = &request.state().ownership;
-    let described = ownership
-        .describe_session(session.clone(), deadline)
-        .await?;
-    Ok(Reply::json(&ApiConsumer::from(described))?)
+async fn describe(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = SessionEntry(request.path_consumer_id()?);
+    request.check_no_query()?;
+    Ok(request.call_owner(to, Describe).await?.into())
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Describe;
+
+impl OwnerCall for Describe {
+    const NAME: &'static str = "session/describe";
+
+    type To = SessionEntry;
+    type Output = Payload;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, SessionEntry>) -> Result<Self::Output, CallError> {
+        let ownership = &here.node.ownership;
+        let describing = ownership.describe_session(here.target.clone(), here.call.deadline());
+        Ok(json_payload(&ApiConsumer::from(describing.await?))?)
+    }
+
+    fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
+        Some(output)
+    }
 }
 
 /// A session. While it is `moving`, the members that only a running session knows are `null`.

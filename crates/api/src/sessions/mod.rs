@@ -4,12 +4,14 @@
 //! subscribe.rs     creates a session, or finds the existing one
 //! subscription.rs  changes its topics
 //! consume.rs       polls it
+//! poll.rs          what it shares with the polls of other APIs
 //! stream.rs        polls it in a loop, and sends the responses as events
 //! response_writer.rs writes the response of a poll
 //! commit.rs        commits offsets
 //! seek.rs          returns its positions, or moves it to other offsets
 //! assignment.rs    returns the partitions, or assigns others manually
 //! description.rs   describes and deletes it
+//! recipients.rs    finds the session of a call
 //! by_partition.rs  parses values by topic and partition
 //! ```
 
@@ -18,6 +20,8 @@ pub(crate) mod by_partition;
 mod commit;
 mod consume;
 mod description;
+mod poll;
+mod recipients;
 mod response_writer;
 mod seek;
 mod stream;
@@ -26,13 +30,10 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 
-use serde::de::DeserializeOwned;
-use sluice_actors::SessionHandle;
-use sluice_cluster::ownership::Error;
-use sluice_http::routing::poll_route;
-
 use crate::prelude::*;
 pub(crate) use description::delete;
+pub(crate) use poll::Poll;
+pub(crate) use recipients::{NewSession, SessionToDelete, ToSession};
 pub(crate) use subscribe::set_creator;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
@@ -54,10 +55,18 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     ],
 };
 
-pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
-    routes: &[&poll_route::<consume::ConsumeOptions>()],
-    ..ApiDefinition::FOR_PEERS
-};
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
+    PeerRoute::call::<subscribe::Subscribe>(WhenBusy::Refuse(Activity::Subscribe)),
+    PeerRoute::call::<subscription::Resubscribe>(WhenBusy::Refuse(Activity::Subscribe)),
+    PeerRoute::call::<consume::Consume>(WhenBusy::Refuse(Activity::Poll)),
+    PeerRoute::call::<commit::CommitOffsets>(WhenBusy::Acknowledge),
+    PeerRoute::call::<seek::SeekInput>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<seek::Position>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<assignment::GetAssignment>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<assignment::Assign>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<description::Describe>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<description::Delete>(WhenBusy::Serve),
+];
 
 /// The errors of requests for an existing session.
 const SESSION_ERRORS: &[Code] = &[
@@ -79,54 +88,6 @@ const READ_ERRORS: &[&[Code]] = &[
         Code::RebalanceInProgress,
     ],
 ];
-
-/// A request to a running session.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ToSession<P> {
-    id: ConsumerId,
-    pub(crate) parameters: P,
-}
-
-impl<P: Input> Input for ToSession<P> {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        Ok(Self {
-            id: request.path_consumer_id()?,
-            parameters: P::parse(request).await?,
-        })
-    }
-
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.parameters.resolve(request).await
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.parameters.required_rights()
-    }
-
-    fn time_limit(&self) -> TimeLimit {
-        self.parameters.time_limit()
-    }
-}
-
-impl<P: Input + Serialize + DeserializeOwned> RoutedInput for ToSession<P> {
-    type Target = LocalSession;
-
-    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
-        let deadline = request.times().wait_deadline;
-        request.find_session(&self.id, deadline).await
-    }
-}
-
-/// Serves a request to a running session, on the session's owner.
-async fn serve_session<P: Input + Serialize + DeserializeOwned>(
-    request: RequestContext,
-    run: impl AsyncFn(&RequestContext, &P, &SessionHandle) -> Result<Reply, HandlerError>,
-) -> Result<Reply, Problem> {
-    let run = async |request: &RequestContext, input: &ToSession<P>, session: &LocalSession| {
-        run(request, &input.parameters, session.handle()).await
-    };
-    serve_at_owner(request, run).await
-}
 
 /// The longest cursor, in bytes.
 const MAX_CURSOR_LENGTH: usize = 16 * 1024;

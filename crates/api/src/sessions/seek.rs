@@ -1,11 +1,11 @@
 //! Moves a session to other offsets, and returns its positions.
 
-use sluice_actors::{Seek, SessionHandle};
+use sluice_actors::Seek;
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_kafka::SeekTarget;
 
 use super::by_partition::ByPartition;
-use super::{READ_ERRORS, SESSION_ERRORS, serve_session};
+use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
@@ -14,8 +14,7 @@ operation! {
     /// This moves all partitions of the request or none. Reading continues at the new offsets; records
     /// that were fetched ahead are discarded. If the session does not hold one of the partitions, the
     /// response is 409 `partition_not_assigned`.
-    SEEK: POST "/api/consumers/{id}/seek" => serve_session(seek),
-    served: AtOwner,
+    SEEK: POST "/api/consumers/{id}/seek" => serve_routed(seek),
     effect: Write,
     audit: Seek,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
@@ -107,10 +106,10 @@ impl ApiSeekTarget {
 
 /// The new offsets. If the request has `partition`, the response has `topic`, `partition` and
 /// `offset`; otherwise `offsets`.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"topic": "orders", "partition": 0, "offset": 5}))]
 #[schema(as = SeekResult)]
-struct SeekResponse {
+pub(super) struct SeekResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     offset: Option<ApiOffset>,
@@ -185,46 +184,47 @@ fn check_combination(fields: &mut Fields<SeekRequest>) {
     }
 }
 
-impl Input for SeekInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_required_json().await?;
-        parse(body, request.query_errors())
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
-    }
+async fn seek(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let body = request.read_required_json().await?;
+    let seek = parse(body, request.query_errors())?;
+    Reply::json(&request.call_owner(to, seek).await?)
 }
 
-async fn seek(
-    request: &RequestContext,
-    input: &SeekInput,
-    session: &SessionHandle,
-) -> Result<Reply, HandlerError> {
-    let deadline = request.times().work_deadline;
-    let sought = session.seek(input.seek.clone(), deadline).await?;
-    let Some(at) = &input.single_partition else {
-        let offsets = Some(ApiOffsets(sought));
-        return Ok(Reply::json(&SeekResponse {
-            offsets,
-            ..SeekResponse::default()
-        })?);
-    };
-    let offset = sought
-        .get(at)
-        .ok_or_else(|| Problem::internal(format!("the result of a seek has no offset for {at}")))?;
-    Ok(Reply::json(&SeekResponse {
-        offset: Some(ApiOffset(*offset)),
-        offsets: None,
-        partition: Some(at.partition.get()),
-        topic: Some(ApiTopicName(at.topic.clone())),
-    })?)
+impl OwnerCall for SeekInput {
+    const NAME: &'static str = "session/seek";
+
+    type To = ToSession;
+    type Output = SeekResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let session = here.target.handle();
+        let sought = session
+            .seek(self.seek.clone(), here.call.deadline())
+            .await?;
+        let Some(at) = &self.single_partition else {
+            return Ok(SeekResponse {
+                offsets: Some(ApiOffsets(sought)),
+                ..SeekResponse::default()
+            });
+        };
+        let missing = || Problem::internal(format!("the result of a seek has no offset for {at}"));
+        Ok(SeekResponse {
+            offset: Some(ApiOffset(*sought.get(at).ok_or_else(missing)?)),
+            offsets: None,
+            partition: Some(at.partition.get()),
+            topic: Some(ApiTopicName(at.topic.clone())),
+        })
+    }
 }
 
 operation! {
     /// Returns the next offset that a poll will return, for every partition of the session.
-    POSITION: GET "/api/consumers/{id}/position" => serve_session(position),
-    served: AtOwner,
+    POSITION: GET "/api/consumers/{id}/position" => serve_routed(position),
     errors: READ_ERRORS,
     openapi: {
         operation_id = "position",
@@ -234,24 +234,40 @@ operation! {
 }
 
 /// The positions of a session.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"offsets": {"orders": {"0": 10}}, "generation": 1}))]
 #[schema(as = PositionResult)]
-struct PositionResponse {
+pub(super) struct PositionResponse {
     /// The next offset that a poll will return, for every partition of the session.
     offsets: ApiOffsets,
     /// If it has changed, the assignment has changed.
     generation: i32,
 }
 
-async fn position(
-    request: &RequestContext,
-    _: &NoParameters,
-    session: &SessionHandle,
-) -> Result<Reply, HandlerError> {
-    let positions = session.positions(request.times().work_deadline).await?;
-    Ok(Reply::json(&PositionResponse {
-        offsets: ApiOffsets(positions.offsets),
-        generation: positions.generation,
-    })?)
+async fn position(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    request.check_no_query()?;
+    Reply::json(&request.call_owner(to, Position).await?)
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Position;
+
+impl OwnerCall for Position {
+    const NAME: &'static str = "session/position";
+
+    type To = ToSession;
+    type Output = PositionResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let positions = here.target.handle().positions(here.call.deadline()).await?;
+        Ok(PositionResponse {
+            offsets: ApiOffsets(positions.offsets),
+            generation: positions.generation,
+        })
+    }
 }

@@ -9,14 +9,13 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::{Stream, stream};
-use sluice_cluster::operations::{Call, Poll};
-use sluice_cluster::ownership::Error;
+use sluice_cluster::operations::Addressed;
 use sluice_kafka::Cursor;
 use sluice_types::CreationStamp;
 use tokio::time::{Instant, sleep_until};
 
-use super::consume::{self, ConsumeOptions, poll_session};
-use super::{CursorText, SESSION_ERRORS};
+use super::consume::{self, Consume, poll_session};
+use super::{CursorText, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 /// How long each poll waits. A cursor that only filtered records have moved is sent this often.
@@ -70,7 +69,7 @@ struct StreamQuery {
     headers_format: Option<ApiHeadersFormat>,
 }
 
-struct Subscriber(Poll<ConsumeOptions>);
+struct Subscriber(Addressed<Consume>);
 
 impl Input for Subscriber {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -81,20 +80,22 @@ impl Input for Subscriber {
             fields.set("after", cursor.into());
         }
         let query = fields.parse()?;
-        let mut poll = consume::parse(id, None, FieldErrors::default())?;
+        let mut arguments = consume::parse(None, FieldErrors::default())?;
         if let Some(limit) = query.max_records {
-            poll.options.max_records = limit.0.try_into().unwrap_or(NonZeroU32::MAX);
+            arguments.max_records = limit.0.try_into().unwrap_or(NonZeroU32::MAX);
         }
         if let Some(limit) = query.max_bytes_total {
+            let poll = &mut arguments.poll;
             poll.max_bytes = limit.0.try_into().unwrap_or(poll.max_bytes);
         }
         if let Some(format) = query.headers_format {
-            poll.options.headers_format = format.0;
+            arguments.headers_format = format.0;
         }
         // Without positions, the stamp does not matter.
-        let initial = || unconfirmed(Cursor::initial(CreationStamp::from_number(0)), &poll.id);
-        poll.after = Some(query.after.map_or_else(initial, |cursor| cursor.0));
-        Ok(Self(poll))
+        let initial = || unconfirmed(Cursor::initial(CreationStamp::from_number(0)), &id);
+        arguments.poll.after = Some(query.after.map_or_else(initial, |cursor| cursor.0));
+        let to = ToSession(id);
+        Ok(Self(Addressed { to, arguments }))
     }
 
     fn work(&self) -> Work {
@@ -110,7 +111,7 @@ impl Input for Subscriber {
 struct PollLoop {
     request: RequestContext,
     /// The next poll.
-    poll: Poll<ConsumeOptions>,
+    poll: Addressed<Consume>,
     opened_at: Instant,
     /// That of the last event.
     generation: Option<i32>,
@@ -121,7 +122,7 @@ struct PollLoop {
 impl PollLoop {
     /// Polls once. Returns `None` if the response has nothing new.
     async fn poll(&mut self, wait: Duration) -> Result<Option<Events>, Problem> {
-        self.poll.wait = wait;
+        self.poll.arguments.poll.wait = wait;
         let request = &self.request;
         let poll = &self.poll;
         let opening = request.call();
@@ -130,15 +131,17 @@ impl PollLoop {
             client_address: opening.client_address,
             ..Call::new(request.caller_after_wait()?, None)
         };
-        let (reply, response) = poll_session(request, call, poll).await?;
+        let response = poll_session(request, call, poll).await?;
+        let record_count = response.payload.record_count.unwrap_or(0);
+        let reply = Reply::from(response.payload);
         let Some((body, on_delivered)) = reply.into_delivery().await else {
             return Ok(None);
         };
-        let cursor = Cursor::decode(&response.cursor, &poll.id)
+        let cursor = Cursor::decode(&response.cursor, &poll.to.0)
             .map_err(|fault| Problem::internal(format!("the cursor of a response {fault}")))?;
-        let next = Some(unconfirmed(cursor, &poll.id));
-        if response.record_count == 0
-            && poll.after == next
+        let next = Some(unconfirmed(cursor, &poll.to.0));
+        if record_count == 0
+            && poll.arguments.poll.after == next
             && self.generation == Some(response.generation)
         {
             on_delivered();
@@ -149,9 +152,9 @@ impl PollLoop {
         // In NDJSON, the id would repeat the member `cursor`.
         let id = (framing == Framing::Sse).then_some(response.cursor.as_str());
         events.push(Some("records"), id, &body);
-        events.count_records(response.record_count);
+        events.count_records(record_count);
         events.on_sent(on_delivered);
-        self.poll.after = next;
+        self.poll.arguments.poll.after = next;
         self.generation = Some(response.generation);
         Ok(Some(events))
     }
@@ -211,10 +214,7 @@ async fn open(
         // A poll would end the stream that is open.
         let ownership = &polls.request.state().ownership;
         let routed = polls.request.routed();
-        match ownership.find_entry(&polls.poll.id, routed).await {
-            Ok(_) | Err(Error::OnOtherNode(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+        ownership.find_entry(&polls.poll.to.0, routed).await?;
     } else {
         // An unknown session or a wrong cursor is reported with its status.
         polls.first = match polls.poll(Duration::ZERO).await {

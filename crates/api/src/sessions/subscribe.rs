@@ -2,13 +2,12 @@
 
 use sluice_access_rules::{Caller, subscribe_rights};
 use sluice_actors::ResumeFrom;
-use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_kafka::Cursor;
 use sluice_types::{AssignmentStrategy, SessionOptions, SessionSpec, TopicSelector};
 use tracing::Span;
 
-use super::CursorText;
 use super::response_writer::NO_PARTITIONS_HINT;
+use super::{CursorText, NewSession};
 use crate::prelude::*;
 
 operation! {
@@ -20,8 +19,7 @@ operation! {
     /// The response comes when the group has assigned partitions to the session, or after 10 s with
     /// those assigned so far. Reading starts at the committed offsets, even in an existing session.
     /// With `after`, an existing session continues after that cursor.
-    SUBSCRIBE: POST "/api/consumers/subscribe" => serve_at_owner(subscribe),
-    served: AtOwner,
+    SUBSCRIBE: POST "/api/consumers/subscribe" => serve_routed(subscribe),
     effect: Read,
     audit: Subscribe,
     when_busy: Refuse(Subscribe),
@@ -104,10 +102,10 @@ struct SubscribeRequest {
 }
 
 /// A session and its partitions.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "assignment": {"orders": [0, 1, 2]}, "cursor": "…", "generation": 1}))]
 #[schema(as = SubscribeResult)]
-struct SubscribeResponse {
+pub(super) struct SubscribeResponse {
     /// The partitions that the group has assigned to the session so far. `{}` is possible.
     assignment: ApiPartitions,
     consumer_id: ApiConsumerId,
@@ -278,90 +276,70 @@ pub(crate) fn set_creator(spec: &mut SessionSpec, caller: &Caller) {
     }
 }
 
-/// A subscribe request whose session has an id.
-#[derive(Serialize, Deserialize)]
-struct Subscribe {
-    id: ConsumerId,
-    spec: SessionSpec,
-    resume_from: ResumeFrom,
+async fn subscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let body = request.read_required_json().await?;
+    let state = request.state();
+    let subscription = parse(
+        body,
+        state.config.kafka.assignment_strategy,
+        state.kafka.has_schema_registry(),
+        request.query_errors(),
+    )?;
+    let session = NewSession {
+        id: subscription.id.unwrap_or_else(ConsumerId::random),
+        spec: subscription.spec,
+        resume_from: subscription.resume_from,
+    };
+    Reply::json(&request.call_owner(session, Subscribe).await?)
 }
 
-impl Input for Subscribe {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_required_json().await?;
-        let state = request.state();
-        let subscribe = parse(
-            body,
-            state.config.kafka.assignment_strategy,
-            state.kafka.has_schema_registry(),
-            request.query_errors(),
-        )?;
-        let id = subscribe.id.unwrap_or_else(ConsumerId::random);
-        request.set_consumer_id(id.clone());
-        Ok(Self {
-            id,
-            spec: subscribe.spec,
-            resume_from: subscribe.resume_from,
-        })
+#[derive(Serialize, Deserialize)]
+pub(super) struct Subscribe;
+
+impl OwnerCall for Subscribe {
+    const NAME: &'static str = "session/subscribe";
+
+    type To = NewSession;
+    type Output = SubscribeResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        Span::current().record("group", self.spec.group_id.as_str());
-        let caller = request.caller();
-        set_creator(&mut self.spec, caller);
-        let ownership = &request.state().ownership;
-        let deadline = request.times().work_deadline;
-        self.spec = ownership
-            .select_topics(self.spec.clone(), caller, deadline)
-            .await?;
+    async fn resolve(
+        &mut self,
+        to: &mut NewSession,
+        node: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        Span::current().record("group", to.spec.group_id.as_str());
+        set_creator(&mut to.spec, call.caller());
+        let selecting =
+            node.ownership
+                .select_topics(to.spec.clone(), call.caller(), call.deadline());
+        to.spec = selecting.await?;
         Ok(())
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
-        subscribe_rights(&self.spec)
+    fn required_rights<'a>(&'a self, to: &'a NewSession) -> RequiredRights<'a> {
+        subscribe_rights(&to.spec)
     }
-}
 
-impl RoutedInput for Subscribe {
-    type Target = SubscribeResult;
-
-    /// Creates the session too: whether a node can have it is known only when the registry has
-    /// accepted it.
-    async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
-        let id = &self.id;
-        let spec = &self.spec;
-        let from = &self.resume_from;
-        let deadlines = request.times().subscribe_deadlines();
-        let ownership = &request.state().ownership;
-        ownership
-            .subscribe(
-                id.clone(),
-                spec.clone(),
-                from.clone(),
-                deadlines,
-                request.routed(),
-            )
-            .await
+    async fn run(&self, here: Here<'_, NewSession>) -> Result<Self::Output, CallError> {
+        let subscribed = here.target;
+        let assignment = &subscribed.assignment;
+        let hint = assignment
+            .assignment
+            .is_empty()
+            .then_some(NO_PARTITIONS_HINT);
+        Ok(SubscribeResponse {
+            assignment: ApiPartitions(assignment.assignment.clone()),
+            consumer_id: ApiConsumerId(subscribed.consumer_id.clone()),
+            cursor: subscribed.cursor.clone(),
+            generation: assignment.generation,
+            group_id: ApiGroupId(subscribed.spec.group_id.clone()),
+            hint: hint.map(str::to_owned),
+            topics: subscribed.spec.topics.clone(),
+        })
     }
-}
-
-async fn subscribe(
-    _: &RequestContext,
-    _: &Subscribe,
-    subscribed: &SubscribeResult,
-) -> Result<Reply, HandlerError> {
-    let assignment = &subscribed.assignment;
-    let hint = assignment
-        .assignment
-        .is_empty()
-        .then_some(NO_PARTITIONS_HINT);
-    Ok(Reply::json(&SubscribeResponse {
-        assignment: ApiPartitions(assignment.assignment.clone()),
-        consumer_id: ApiConsumerId(subscribed.consumer_id.clone()),
-        cursor: subscribed.cursor.clone(),
-        generation: assignment.generation,
-        group_id: ApiGroupId(subscribed.spec.group_id.clone()),
-        hint: hint.map(str::to_owned),
-        topics: subscribed.spec.topics.clone(),
-    })?)
 }

@@ -14,8 +14,7 @@ operation! {
     /// manually assigned session becomes a subscribed one. The same subscription again changes nothing.
     ///
     /// A later subscribe with this `consumer_id` must have the new topics.
-    RESUBSCRIBE: PUT "/api/consumers/{id}/subscription" => serve_at_owner(resubscribe),
-    served: AtOwner,
+    RESUBSCRIBE: PUT "/api/consumers/{id}/subscription" => serve_routed(resubscribe),
     effect: Write,
     audit: Subscribe,
     when_busy: Refuse(Subscribe),
@@ -42,17 +41,17 @@ struct SubscriptionRequest {
 }
 
 /// The topics that a session reads.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"topics": ["orders"]}))]
 #[schema(as = SubscriptionResult)]
-struct SubscriptionResponse {
+pub(super) struct SubscriptionResponse {
     /// With a pattern, those that match now.
     #[schema(value_type = Vec<ApiTopicName>)]
     topics: Vec<TopicName>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Resubscribe {
+pub(super) struct Resubscribe {
     topics: Vec<TopicName>,
     selector: Option<TopicSelector>,
     /// What the rules require for `topics`.
@@ -60,47 +59,57 @@ struct Resubscribe {
     filter: ReadFilter,
 }
 
-impl Input for Resubscribe {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let body = request.read_required_json().await?;
-        let mut fields = Fields::<SubscriptionRequest>::from_body(body, request.query_errors());
-        require_topics(&mut fields);
-        let body = fields.parse()?;
-        let topics = body.topics.map(|it| it.0).unwrap_or_default();
-        Ok(Self {
-            filter: ReadFilter::default(),
-            topics,
-            selector: body.topic_pattern.map(|it| TopicSelector::Pattern(it.0)),
-        })
+async fn resubscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
+    let to = ToSession::in_path(request)?;
+    let body = request.read_required_json().await?;
+    let mut fields = Fields::<SubscriptionRequest>::from_body(body, request.query_errors());
+    require_topics(&mut fields);
+    let body = fields.parse()?;
+    let resubscribe = Resubscribe {
+        topics: body.topics.map(|it| it.0).unwrap_or_default(),
+        selector: body.topic_pattern.map(|it| TopicSelector::Pattern(it.0)),
+        filter: ReadFilter::default(),
+    };
+    Reply::json(&request.call_owner(to, resubscribe).await?)
+}
+
+impl OwnerCall for Resubscribe {
+    const NAME: &'static str = "session/subscription";
+
+    type To = ToSession;
+    type Output = SubscriptionResponse;
+
+    fn effect(&self) -> Effect {
+        Effect::Write
     }
 
-    async fn resolve(&mut self, request: &RequestContext) -> Result<(), Problem> {
-        self.filter = request
-            .caller()
-            .read_filter(Filter::default(), &self.topics);
+    async fn resolve(
+        &mut self,
+        _: &mut ToSession,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), CallError> {
+        self.filter = call.caller().read_filter(Filter::default(), &self.topics);
         Ok(())
     }
 
-    fn required_rights(&self) -> RequiredRights<'_> {
+    fn required_rights<'a>(&'a self, _: &'a ToSession) -> RequiredRights<'a> {
         RequiredRights::reading(&self.topics, &self.filter)
     }
-}
 
-async fn resubscribe(
-    request: &RequestContext,
-    input: &ToSession<Resubscribe>,
-    session: &LocalSession,
-) -> Result<Reply, HandlerError> {
-    let ownership = &request.state().ownership;
-    let deadline = request.times().work_deadline;
-    session.handle().renew();
-    let mut spec = session.handle().spec().clone();
-    spec.topics = input.parameters.topics.clone();
-    spec.options.selector = input.parameters.selector.clone();
-    let spec = ownership
-        .select_topics(spec, request.caller(), deadline)
-        .await?;
-    let topics = spec.topics.clone();
-    ownership.resubscribe(session, spec, deadline).await?;
-    Ok(Reply::json(&SubscriptionResponse { topics })?)
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+        let ownership = &here.node.ownership;
+        let session = here.target;
+        let deadline = here.call.deadline();
+        session.handle().renew();
+        let mut spec = session.handle().spec().clone();
+        spec.topics = self.topics.clone();
+        spec.options.selector = self.selector.clone();
+        let spec = ownership
+            .select_topics(spec, here.call.caller(), deadline)
+            .await?;
+        let topics = spec.topics.clone();
+        ownership.resubscribe(session, spec, deadline).await?;
+        Ok(SubscriptionResponse { topics })
+    }
 }

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use sluice_actors::{Commit, Seek};
-use sluice_cluster::operations::Poll;
 use sluice_formats::HeadersFormat;
 use sluice_http::error::{Code, Problem};
 use sluice_http::input::test_inputs::{
@@ -115,19 +114,20 @@ fn an_id_that_is_a_path_or_belongs_to_all_clients_cannot_be_chosen() {
     }
 }
 
-fn parse_poll(body: Option<Value>) -> Result<Poll<consume::ConsumeOptions>, Problem> {
-    consume::parse("c".parse().unwrap(), body, FieldErrors::default())
+fn parse_poll(body: Option<Value>) -> Result<consume::Consume, Problem> {
+    consume::parse(body, FieldErrors::default())
 }
 
 #[test]
 fn a_poll_without_a_body_has_defaults() {
     for body in [None, Some(json!({}))] {
-        let poll = parse_poll(body).unwrap();
+        let consume = parse_poll(body).unwrap();
+        let poll = &consume.poll;
         assert!(!poll.commit);
         assert_eq!(poll.wait.as_millis(), 30_000);
-        assert_eq!(poll.options.max_records.get(), 500);
+        assert_eq!(consume.max_records.get(), 500);
         assert_eq!(poll.max_bytes.get(), 1_048_576);
-        assert_eq!(poll.options.headers_format, HeadersFormat::Object);
+        assert_eq!(consume.headers_format, HeadersFormat::Object);
         assert_eq!(poll.after, None);
     }
 }

@@ -66,7 +66,7 @@ pub struct LostCommitsQuery {
 }
 
 impl PeerCall for LostCommitsQuery {
-    const PATH: &'static str = "/calls/lost-commits";
+    const NAME: &'static str = "lost-commits";
 
     type Response = Vec<Offsets>;
 }
@@ -398,11 +398,10 @@ impl<P: Peers> GroupMove<'_, P> {
             };
         };
         let seek = OperatorSeek {
-            id,
             group,
             targets,
             expected,
         };
-        Ok(mover.operations.seek(&mover.call, &seek).await?)
+        Ok(mover.operations.seek(&mover.call, id, seek).await?)
     }
 }

@@ -1,17 +1,23 @@
 //! Defines what every operation gets, and how it fails.
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sluice_access_rules::{AccessDenied, Caller};
-use sluice_actors::SessionError;
+use sluice_actors::{DeliveryAck, PollResponse, SessionError};
+use sluice_runtime::{Deadline, Reservation};
+use sluice_types::{GroupId, TopicName};
 use tokio::time::Instant;
 
-use super::{Effect, RequestTimes, TimeLimit};
-use crate::ownership::{self, RoutedRequest};
+use super::{Applied, Effect, RequestTimes, TargetGone, TimeLimit};
+use crate::ownership::{self, RoutedRequest, SessionLeft};
 use crate::queues;
 
 /// Who calls an operation, and how long it can take.
@@ -27,6 +33,12 @@ pub struct Call<'a> {
     pub client_address: Option<IpAddr>,
     /// The most bytes of records that the node accepts which has forwarded the call.
     pub max_response_bytes: NonZeroU64,
+    pub attached: Option<&'a AttachedRecords>,
+    /// How long the call has waited in its recipient only for other calls.
+    pub queueing_delay: OnceLock<Duration>,
+    /// The topics and the group of the session that the call deletes, for the audit log. They are
+    /// no longer in the registry when it ends.
+    pub deleted: Option<(Vec<TopicName>, GroupId)>,
 }
 
 impl Call<'_> {
@@ -39,11 +51,73 @@ impl Call<'_> {
             traceparent: None,
             client_address: None,
             max_response_bytes: NonZeroU64::MAX,
+            attached: None,
+            queueing_delay: OnceLock::new(),
+            deleted: None,
         }
     }
 
     pub fn caller(&self) -> &Caller {
         self.routed.caller()
+    }
+
+    /// Returns until when the work of the call must end.
+    pub fn deadline(&self) -> Deadline {
+        self.times.work_deadline
+    }
+}
+
+/// A body with records that the owner of a session or of a writer may need.
+///
+/// It travels beside the arguments as the client has sent it. Keys and values are slices of it, so
+/// any other encoding would need their memory twice.
+#[derive(Debug)]
+pub struct AttachedRecords {
+    pub json: Bytes,
+    /// Its memory, in the producers' budget.
+    pub buffered_bytes: Reservation,
+}
+
+/// A JSON document that the owner has written for the client. No other node parses or copies it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Payload {
+    /// How many records the call has read or written, if it is about records.
+    pub record_count: Option<usize>,
+    #[serde(skip)]
+    pub json: Vec<Bytes>,
+    /// Set if a session or a queue waits for the delivery.
+    #[serde(skip)]
+    pub ack: Option<Box<dyn AckOnDelivery>>,
+}
+
+impl Payload {
+    /// Creates a document for whose delivery nothing waits.
+    pub fn new(json: impl Into<Bytes>) -> Self {
+        Self {
+            json: vec![json.into()],
+            ..Self::default()
+        }
+    }
+
+    #[must_use]
+    pub fn with_record_count(mut self, count: usize) -> Self {
+        self.record_count = Some(count);
+        self
+    }
+
+    /// Returns whether the document can still be sent: see [`AckOnDelivery::may_send`].
+    pub fn may_send(&self) -> bool {
+        self.ack.as_ref().is_none_or(|ack| ack.may_send())
+    }
+}
+
+impl From<PollResponse> for Payload {
+    fn from(response: PollResponse) -> Self {
+        Self {
+            record_count: Some(response.record_count),
+            json: response.body,
+            ack: Some(Box::new(response.delivery_ack)),
+        }
     }
 }
 
@@ -52,6 +126,22 @@ impl Call<'_> {
 pub trait AckOnDelivery: Debug + Send + Sync {
     /// Records that the client's connection has taken the whole response.
     fn ack(self: Box<Self>);
+
+    /// Returns whether the first byte of the response can be sent. It cannot if another node owns
+    /// the session by now. Must be called immediately before the response is sent.
+    fn may_send(&self) -> bool {
+        true
+    }
+}
+
+impl AckOnDelivery for DeliveryAck {
+    fn ack(self: Box<Self>) {
+        DeliveryAck::ack(*self);
+    }
+
+    fn may_send(&self) -> bool {
+        DeliveryAck::may_send(self)
+    }
 }
 
 /// The reason why a call has failed.
@@ -63,15 +153,15 @@ pub enum CallError {
     Queue(#[from] queues::Error),
     #[error(transparent)]
     AccessDenied(#[from] AccessDenied),
-    /// Access rules were put in force while the call of an unidentified caller has waited.
-    #[error("the caller is not known")]
-    UnknownCaller,
+    /// The recipient must be located again.
+    #[error("the recipient is no longer served here")]
+    TargetGone(TargetGone),
     #[error("the deadline has passed, and nothing has changed")]
     TimedOut,
     #[error("it is not known whether the call was applied")]
     OutcomeUnknown,
     #[error(transparent)]
-    Coded(#[from] CodedError),
+    Coded(Box<CodedError>),
 }
 
 impl CallError {
@@ -87,19 +177,32 @@ impl CallError {
 
 impl From<SessionError> for CallError {
     fn from(error: SessionError) -> Self {
-        Self::Session(error.into())
+        match SessionLeft::from_error(&error) {
+            Some(how) => Self::TargetGone(TargetGone::SessionLeft(how)),
+            None => Self::Session(error.into()),
+        }
+    }
+}
+
+impl From<sluice_kafka::Error> for CallError {
+    fn from(error: sluice_kafka::Error) -> Self {
+        SessionError::from(error).into()
     }
 }
 
 /// An error that already has its public code: one of another node, or one that an API has
 /// defined.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{code}: {detail}")]
 pub struct CodedError {
-    pub code: &'static str,
-    pub detail: String,
+    pub code: Cow<'static, str>,
+    pub detail: Cow<'static, str>,
     /// Further members of the error response.
     pub members: Map<String, Value>,
+    pub applied: Applied,
+    /// The cause for the log of the node on which it has occurred.
+    #[serde(skip)]
+    pub cause: Option<String>,
     /// Whether it comes from another node, which has logged it.
     pub is_logged: bool,
 }

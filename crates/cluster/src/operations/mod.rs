@@ -1,13 +1,12 @@
 //! Provides the operations on sessions and queues as typed calls, which are routed to the owner.
 //!
 //! ```text
-//!   a handler, or a task ── call.rs: who calls; times.rs: until when
-//!     ├─ queue.rs ──┬─▶ routing.rs ──▶ this node
-//!     ├─ seek.rs ───┤       │
-//!     └─ poll.rs ───┘       └────────▶ peers.rs ──▶ the same operation on another node
+//!   a handler, or a task ── owner_call.rs: what is called; call.rs: who calls; times.rs: until when
+//!     └─▶ routing.rs ──▶ this node
+//!             └────────▶ peers.rs ──▶ the same call on another node
 //! ```
-//! `sluice-http` implements [`Peers`], and uses `routing.rs` for all other requests to a session
-//! too.
+//! `queue*.rs` and `seek.rs` have the calls that this crate makes itself, and `sluice-api` has the
+//! others. `sluice-http` implements [`Peers`].
 
 #![allow(
     async_fn_in_trait,
@@ -15,8 +14,8 @@
 )]
 
 mod call;
+mod owner_call;
 mod peers;
-mod poll;
 mod queue;
 mod queue_handover;
 mod queue_repair;
@@ -24,22 +23,18 @@ mod routing;
 mod seek;
 mod times;
 
-pub use call::{AckOnDelivery, Call, CallError, CodedError};
-pub use peers::{
-    Attempt, PeerCall, PeerError, PeerResponse, PeerResult, Peers, Returned, ask_living_nodes,
-};
-pub use poll::{Poll, PollAck, PollOptions, PollSummary, Polled};
-pub use queue::{Actions, AtOwner, Describe, Finish, Purge, QueueCommand, RetryNow, Start};
+pub use call::{AckOnDelivery, AttachedRecords, Call, CallError, CodedError, Payload};
+pub use owner_call::{Addressed, Here, Located, NodeOf, OwnerCall, Recipient, Work};
+pub use peers::{Attempt, PeerCall, PeerError, PeerResponse, Peers, ask_living_nodes};
+pub use queue::{Actions, Describe, Finish, Purge, RetryNow, Start, ToQueue};
 pub use queue_handover::{CommitHandover, FinishGaps};
 pub use queue_repair::{
     Cancel, CancelSelected, CountDeadLetters, FindMessages, Intervene, ListDeadLetters,
     ListRemovedTopics, ListReplays, PreviewReplay, StartReplay, StopReplay, TakeDeadLetters,
 };
-pub use routing::{Applied, Effect, RoutedOperation, TargetGone, route};
+pub use routing::{Applied, Effect, TargetGone, route};
 pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
-
-use sluice_access_rules::Caller;
 
 use crate::ownership::Ownership;
 use crate::queues::ClusterQueues;
@@ -49,14 +44,4 @@ pub struct Operations<'a, P> {
     pub ownership: &'a Ownership,
     pub queues: &'a ClusterQueues,
     pub peers: &'a P,
-}
-
-impl<P> Operations<'_, P> {
-    /// Returns the caller with the rights that it has now: the access rules may have changed while
-    /// its call has waited.
-    fn caller_after_wait(&self, call: &Call<'_>) -> Result<Caller, CallError> {
-        let rules = self.ownership.rules().borrow().clone();
-        let updated = call.caller().with_rules(rules.as_deref());
-        updated.ok_or(CallError::UnknownCaller)
-    }
 }

@@ -1,6 +1,5 @@
 //! Defines how a node calls another one.
 
-use bytes::Bytes;
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -8,14 +7,14 @@ use sluice_raft::{Node, NodeState};
 use sluice_types::{Epoch, NodeName};
 use tokio::time::Instant;
 
-use super::{AckOnDelivery, Applied, Call, CodedError};
+use super::{Addressed, Applied, Call, CodedError, OwnerCall};
 use crate::NodeIdentity;
 use crate::ownership::Owner;
 
-/// The arguments of a call to another node. They and the response are sent as JSON.
+/// The arguments of a query that a node sends to another one on its own behalf. They and the response are sent as JSON.
 pub trait PeerCall: Serialize + DeserializeOwned + Sync {
-    /// Its path on the internal port.
-    const PATH: &'static str;
+    /// The name by which the other node finds it.
+    const NAME: &'static str;
 
     type Response: Serialize + DeserializeOwned + Send;
 }
@@ -32,12 +31,12 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Calls a node on behalf of a caller, and waits for the whole response until the call's
     /// `remote_deadline`. If the future is dropped, the other node drops the call.
-    async fn forward<C: PeerCall>(
+    async fn forward<C: OwnerCall>(
         &self,
         call: &Call<'_>,
-        arguments: &C,
+        addressed: &Addressed<C>,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<PeerResult<C>>, PeerError>;
+    ) -> Result<PeerResponse<C::Output>, PeerError>;
 }
 
 /// One attempt to have another node serve a call.
@@ -52,32 +51,9 @@ pub struct Attempt<'a, F> {
 /// The response of another node.
 #[derive(Debug)]
 pub enum PeerResponse<T> {
-    /// With an error, it also tells whether the call may have been applied.
-    Responded(T, Option<Applied>),
+    Served(Result<T, CodedError>),
     /// That node cannot serve the call. It sends the current epoch of the session, if it knows it.
     Misdirected(Option<Epoch>),
-}
-
-impl<T> PeerResponse<T> {
-    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> PeerResponse<U> {
-        match self {
-            Self::Responded(output, applied) => PeerResponse::Responded(convert(output), applied),
-            Self::Misdirected(epoch) => PeerResponse::Misdirected(epoch),
-        }
-    }
-}
-
-/// The result of a call on the node that has served it.
-pub type PeerResult<C> = Result<Returned<<C as PeerCall>::Response>, CodedError>;
-
-/// What a call has returned on another node.
-#[derive(Debug)]
-pub struct Returned<T> {
-    pub value: T,
-    /// The records that came with it, as their client gets them. They are not parsed or copied.
-    pub body: Vec<Bytes>,
-    /// The handle that reports their delivery to the other node.
-    pub ack: Option<Box<dyn AckOnDelivery>>,
 }
 
 /// The reason why another node gave no response.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_queues::{Action, Error as QueueError, Outcome, Queue, QueueStatus, Receipt};
 use sluice_raft::QueueRevision;
@@ -15,72 +14,88 @@ use sluice_types::QueueName;
 use tokio::time::{sleep, timeout_at};
 
 use super::{
-    Attempt, Call, CallError, Effect, Operations, PeerCall, PeerError, PeerResponse, Peers,
-    RoutedOperation, TargetGone, route,
+    Addressed, Call, CallError, Effect, Here, Located, Operations, OwnerCall, PeerCall, Peers,
+    Recipient, TargetGone, route,
 };
-use crate::ownership::{Error, RoutedRequest};
-use crate::queues::{
-    self, ClusterQueues, KnownQueue, LocateError, QueueLocation, RunningQueue, StatusQuery,
-};
+use crate::queues::{self, ClusterQueues, KnownQueue, RunningQueue, StatusQuery};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Something that only the owner of a queue can do.
-pub trait QueueCommand: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Its path on the internal port.
-    const PATH: &'static str;
-    /// Whether the caller must have the rights for all topics that the queue has while it runs.
-    const NEEDS_ALL_TOPICS: bool = true;
-    /// Whether it locks the queue on the thread of its request, which saves two changes of thread. No
-    /// command of the admin port may, because the probes share that thread.
-    const RUNS_INLINE: bool = false;
-
-    type Output: Serialize + DeserializeOwned + Send;
-
-    fn effect(&self) -> Effect {
-        Effect::WriteOnce
-    }
-
-    fn run(
-        &self,
-        queue: &Queue,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<Self::Output, QueueError>> + Send;
-}
-
-/// A command with its queue.
+/// The queue of a command.
 #[derive(Serialize, Deserialize)]
-pub struct AtOwner<C> {
-    queue: QueueName,
+pub struct ToQueue {
+    name: QueueName,
     /// The revision for which the rights of the caller were checked. The owner must know at least this one.
     revision: QueueRevision,
-    command: C,
 }
 
-impl<C: QueueCommand> AtOwner<C> {
-    async fn run(
-        &self,
-        running: &RunningQueue,
-        deadline: Deadline,
-    ) -> Result<C::Output, QueueError> {
-        let command = self.command.run(&running.queue, deadline);
-        if C::NEEDS_ALL_TOPICS {
-            running
-                .revisions
-                .run_authorized(self.revision, command)
-                .await
-        } else {
-            command.await
+impl ToQueue {
+    /// Addresses a command that needs no right for the queue's topics.
+    fn of_any_revision(name: &QueueName) -> Self {
+        Self {
+            name: name.clone(),
+            revision: QueueRevision::default(),
         }
     }
 }
 
-impl<C: QueueCommand> PeerCall for AtOwner<C> {
-    const PATH: &'static str = C::PATH;
+impl Recipient for ToQueue {
+    type Node = ClusterQueues;
+    type Target = RunningQueue;
 
-    type Response = C::Output;
+    async fn locate(
+        &self,
+        queues: &ClusterQueues,
+        call: &mut Call<'_>,
+    ) -> Result<Located<RunningQueue>, CallError> {
+        queues.lookup_from(&self.name, self.revision).await?;
+        let locating = queues.locate(&self.name, call.deadline(), &call.routed);
+        Ok(locating.await?.ok_or(queues::Error::NotFound)?)
+    }
+}
+
+impl Here<'_, ToQueue> {
+    pub(super) fn queue(&self) -> Queue {
+        self.target.queue.clone()
+    }
+
+    /// Runs a command for which the caller must have the rights for all topics that the queue has
+    /// meanwhile.
+    pub(super) async fn run_authorized<T: Send + 'static>(
+        &self,
+        command: impl Future<Output = Result<T, QueueError>> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let revisions = Arc::clone(&self.target.revisions);
+        let revision = self.to.revision;
+        let authorized = async move { revisions.run_authorized(revision, command).await };
+        self.run_on_queue_thread(authorized).await
+    }
+
+    /// No command of the admin port may lock the queue on its own thread, which the probes share.
+    async fn run_on_queue_thread<T: Send + 'static>(
+        &self,
+        command: impl Future<Output = Result<T, QueueError>> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let running = async {
+            let joined = self.node.on_queue_thread(command).await;
+            joined.map_err(|error| sluice_kafka::Error::Internal(error.to_string()))?
+        };
+        self.run_inline(running).await
+    }
+
+    async fn run_inline<T>(
+        &self,
+        command: impl Future<Output = Result<T, QueueError>>,
+    ) -> Result<T, CallError> {
+        match timeout_at(self.call.deadline().instant(), command).await {
+            Ok(Ok(output)) => Ok(output),
+            Ok(Err(QueueError::Closed)) => Err(CallError::TargetGone(TargetGone::QueueClosed)),
+            Ok(Err(error)) => Err(queues::Error::Queue(error).into()),
+            Err(_) => Err(CallError::TimedOut),
+        }
+    }
 }
 
 /// The command to apply a worker's action to messages.
@@ -116,11 +131,10 @@ impl Actions {
     }
 }
 
-impl QueueCommand for Finish {
-    const PATH: &'static str = "/calls/queue/finish";
-    const RUNS_INLINE: bool = true;
-    const NEEDS_ALL_TOPICS: bool = false;
+impl OwnerCall for Finish {
+    const NAME: &'static str = "queue/finish";
 
+    type To = ToQueue;
     type Output = Vec<Outcome>;
 
     /// An acknowledgement can be repeated: if it had its effect, the outcome is final.
@@ -131,7 +145,21 @@ impl QueueCommand for Finish {
         }
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Vec<Outcome>, QueueError> {
+    /// It locks the queue on the thread of its request, which saves two changes of thread.
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Vec<Outcome>, CallError> {
+        here.run_inline(self.apply(&here.target.queue)).await
+    }
+}
+
+/// A node also finishes the messages that it has pushed, on its own behalf.
+impl PeerCall for Addressed<Finish> {
+    const NAME: &'static str = Finish::NAME;
+
+    type Response = Vec<Outcome>;
+}
+
+impl Finish {
+    async fn apply(&self, queue: &Queue) -> Result<Vec<Outcome>, QueueError> {
         let Self(receipts, actions) = self;
         match actions {
             Actions::Shared(action) => queue.finish(receipts, action).await,
@@ -151,18 +179,20 @@ impl QueueCommand for Finish {
 #[derive(Serialize, Deserialize)]
 pub struct Start;
 
-impl QueueCommand for Start {
-    const PATH: &'static str = "/calls/queue/start";
-    const NEEDS_ALL_TOPICS: bool = false;
+impl OwnerCall for Start {
+    const NAME: &'static str = "queue/start";
 
+    type To = ToQueue;
     type Output = ();
 
     fn effect(&self) -> Effect {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<(), QueueError> {
-        queue.wait_until_started().await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        here.run_on_queue_thread(async move { queue.wait_until_started().await })
+            .await
     }
 }
 
@@ -171,37 +201,48 @@ impl QueueCommand for Start {
 #[derive(Serialize, Deserialize)]
 pub struct Describe;
 
-impl QueueCommand for Describe {
-    const PATH: &'static str = "/calls/queue/describe";
-    const NEEDS_ALL_TOPICS: bool = false;
+impl OwnerCall for Describe {
+    const NAME: &'static str = "queue/describe";
 
+    type To = ToQueue;
     type Output = QueueStatus;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<QueueStatus, QueueError> {
-        let end = Deadline::after(deadline.remaining() / 4 * 3).instant();
-        let is_measured = timeout_at(end, queue.measure()).await.is_ok();
-        let status = queue.status();
-        Ok(QueueStatus {
-            depth: status.depth.filter(|_| is_measured),
-            ..status
-        })
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        let end = Deadline::after(here.call.deadline().remaining() / 4 * 3).instant();
+        let describing = async move {
+            let is_measured = timeout_at(end, queue.measure()).await.is_ok();
+            let status = queue.status();
+            Ok(QueueStatus {
+                depth: status.depth.filter(|_| is_measured),
+                ..status
+            })
+        };
+        here.run_on_queue_thread(describing).await
     }
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Purge;
 
-impl QueueCommand for Purge {
-    const PATH: &'static str = "/calls/queue/purge";
+impl OwnerCall for Purge {
+    const NAME: &'static str = "queue/purge";
 
+    type To = ToQueue;
     type Output = ();
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<(), QueueError> {
-        queue.purge().await
+    fn effect(&self) -> Effect {
+        Effect::WriteOnce
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        here.run_authorized(async move { queue.purge().await })
+            .await
     }
 }
 
@@ -209,13 +250,20 @@ impl QueueCommand for Purge {
 #[derive(Serialize, Deserialize)]
 pub struct RetryNow;
 
-impl QueueCommand for RetryNow {
-    const PATH: &'static str = "/calls/queue/retry";
+impl OwnerCall for RetryNow {
+    const NAME: &'static str = "queue/retry";
 
+    type To = ToQueue;
     type Output = u64;
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<u64, QueueError> {
-        queue.retry_now().await
+    fn effect(&self) -> Effect {
+        Effect::WriteOnce
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        here.run_authorized(async move { queue.retry_now().await })
+            .await
     }
 }
 
@@ -224,67 +272,42 @@ impl<P: Peers> Operations<'_, P> {
     ///
     /// # Errors
     /// Those of the command, also from another node, and those of [`route`].
-    pub async fn at_owner<C: QueueCommand>(
+    pub async fn at_owner<C: OwnerCall<To = ToQueue>>(
         &self,
         call: Call<'_>,
-        (queue, known): (&QueueName, &KnownQueue),
+        (name, known): (&QueueName, &KnownQueue),
         command: C,
     ) -> Result<C::Output, CallError> {
-        let queue = queue.clone();
-        let revision = known.revision;
-        self.serve_command(
-            call,
-            AtOwner {
-                queue,
-                revision,
-                command,
-            },
-        )
-        .await
+        let to = ToQueue {
+            name: name.clone(),
+            revision: known.revision,
+        };
+        self.send_command(call, to, command).await
     }
 
-    /// Does the same for a command that another node has sent.
-    ///
-    /// # Errors
-    /// If the queue is not found, this node cannot serve it in time, or the command fails.
-    pub async fn serve_command<C: QueueCommand>(
+    async fn send_command<C: OwnerCall<To = ToQueue>>(
         &self,
-        call: Call<'_>,
-        at: AtOwner<C>,
+        mut call: Call<'_>,
+        to: ToQueue,
+        arguments: C,
     ) -> Result<C::Output, CallError> {
-        self.queues.lookup_from(&at.queue, at.revision).await?;
-        let effect = at.command.effect();
-        let times = call.times;
+        let addressed = Addressed { to, arguments };
         route(
             self.ownership,
-            effect,
-            times,
-            Commanding {
-                operations: self,
-                call,
-                at: Arc::new(at),
-            },
+            self.peers,
+            self.queues,
+            &mut call,
+            &addressed,
         )
-        .await?
+        .await
     }
 
     /// Applies an action to messages, and returns an outcome for each. The caller may work on the queue.
     pub async fn finish(&self, call: Call<'_>, name: &QueueName, finish: Finish) -> Vec<Outcome> {
         let count = finish.0.len();
         let actions = finish.1.clone();
-        let queue = name.clone();
-        let revision = QueueRevision::default();
-        let outcomes = match self
-            .serve_command(
-                call,
-                AtOwner {
-                    queue,
-                    revision,
-                    command: finish,
-                },
-            )
-            .await
-        {
+        let to = ToQueue::of_any_revision(name);
+        let outcomes = match self.send_command(call, to, finish).await {
             Ok(outcomes) => outcomes,
             Err(CallError::Queue(queues::Error::NotFound)) => vec![Outcome::Expired; count],
             Err(_) => vec![Outcome::NotConfirmed; count],
@@ -335,15 +358,14 @@ impl ClusterQueues {
         peers: &impl Peers,
         deadline: Deadline,
     ) {
-        let at = AtOwner {
-            queue: name.clone(),
-            revision: QueueRevision::default(),
-            command: finish,
+        let at = Addressed {
+            to: ToQueue::of_any_revision(name),
+            arguments: finish,
         };
         while !deadline.remaining().is_zero() && self.lookup(name).is_some() {
-            let Finish(_, actions) = &at.command;
+            let Finish(_, actions) = &at.arguments;
             let outcomes = match (self.local(name), self.owner(name)) {
-                (Some(Ok(queue)), _) => at.command.run(&queue, deadline).await.ok(),
+                (Some(Ok(queue)), _) => at.arguments.apply(&queue).await.ok(),
                 (_, Some(owner)) if !self.owns(name) => {
                     peers
                         .ask(&owner, &at, Deadline::after(PEER_TIMEOUT).instant())
@@ -356,81 +378,5 @@ impl ClusterQueues {
                 None => sleep(RETRY_DELAY).await,
             }
         }
-    }
-}
-
-struct Commanding<'a, P, C> {
-    operations: &'a Operations<'a, P>,
-    call: Call<'a>,
-    at: Arc<AtOwner<C>>,
-}
-
-impl<P, C: QueueCommand> Commanding<'_, P, C> {
-    async fn run_here(
-        &self,
-        queue: &RunningQueue,
-        deadline: Deadline,
-    ) -> Result<C::Output, queues::Error> {
-        if C::RUNS_INLINE {
-            return Ok(self.at.run(queue, deadline).await?);
-        }
-        let at = Arc::clone(&self.at);
-        let queue = queue.clone();
-        let running = async move { at.run(&queue, deadline).await };
-        Ok(self.operations.queues.on_queue_thread(running).await??)
-    }
-}
-
-impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
-    type Target = Result<RunningQueue, queues::Error>;
-    type Output = Result<C::Output, CallError>;
-
-    fn routed(&mut self) -> &mut RoutedRequest {
-        &mut self.call.routed
-    }
-
-    async fn find_target(&mut self) -> Result<Self::Target, Error> {
-        let queues = self.operations.queues;
-        let call = &self.call;
-        let locating = queues.locate(&self.at.queue, call.times.work_deadline, &call.routed);
-        match locating.await {
-            Ok(QueueLocation::Here(queue)) => Ok(Ok(queue)),
-            Ok(QueueLocation::At(owner)) => Err(Error::OnOtherNode(owner)),
-            Ok(QueueLocation::Missing) => Ok(Err(queues::Error::NotFound)),
-            Err(LocateError::Queue(error)) => Ok(Err(error)),
-            Err(LocateError::Routing(error)) => Err(error),
-        }
-    }
-
-    async fn run(&self, queue: &Self::Target) -> Result<Self::Output, TargetGone> {
-        let command = &self.at.command;
-        let deadline = self.call.times.work_deadline;
-        let queue = match queue {
-            Ok(queue) => queue,
-            Err(error) => return Ok(Err(error.clone().into())),
-        };
-        Ok(
-            match timeout_at(deadline.instant(), self.run_here(queue, deadline)).await {
-                Ok(Err(queues::Error::Queue(QueueError::Closed)))
-                    if command.effect() != Effect::WriteOnce =>
-                {
-                    return Err(TargetGone::QueueClosed);
-                }
-                Ok(Err(queues::Error::Queue(QueueError::Closed))) => Err(CallError::OutcomeUnknown),
-                Ok(result) => result.map_err(CallError::from),
-                Err(_) => Err(CallError::timeout(command.effect())),
-            },
-        )
-    }
-
-    async fn send(
-        &self,
-        attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<Self::Output>, PeerError> {
-        let sending = self
-            .operations
-            .peers
-            .forward(&self.call, &*self.at, attempt);
-        Ok(sending.await?.map(|returned| Ok(returned?.value)))
     }
 }

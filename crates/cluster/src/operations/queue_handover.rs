@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_queues::{Error, HandoverState, Queue};
+use sluice_queues::HandoverState;
 use sluice_runtime::Deadline;
 use sluice_types::{QueueGroup, QueueName, QueueSpec};
 use tokio::time::Instant;
 
-use super::{Call, CallError, Effect, Operations, Peers, QueueCommand};
+use super::{Call, CallError, Effect, Here, Operations, OwnerCall, Peers, ToQueue};
 use crate::queues::{self, KnownQueue};
 
 /// The longest time for which one step waits for the workers, or searches the unread records.
@@ -24,17 +24,21 @@ fn end_of_step(deadline: Deadline) -> Instant {
 #[derive(Serialize, Deserialize)]
 pub struct FinishGaps;
 
-impl QueueCommand for FinishGaps {
-    const PATH: &'static str = "/calls/queue/finish-gaps";
+impl OwnerCall for FinishGaps {
+    const NAME: &'static str = "queue/finish-gaps";
 
+    type To = ToQueue;
     type Output = HandoverState;
 
     fn effect(&self) -> Effect {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<HandoverState, Error> {
-        queue.finish_gaps(end_of_step(deadline)).await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let end = end_of_step(here.call.deadline());
+        let queue = here.queue();
+        here.run_authorized(async move { queue.finish_gaps(end).await })
+            .await
     }
 }
 
@@ -42,17 +46,21 @@ impl QueueCommand for FinishGaps {
 #[derive(Serialize, Deserialize)]
 pub struct CommitHandover;
 
-impl QueueCommand for CommitHandover {
-    const PATH: &'static str = "/calls/queue/commit-handover";
+impl OwnerCall for CommitHandover {
+    const NAME: &'static str = "queue/commit-handover";
 
+    type To = ToQueue;
     type Output = HandoverState;
 
     fn effect(&self) -> Effect {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<HandoverState, Error> {
-        queue.commit_handover(end_of_step(deadline)).await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let end = end_of_step(here.call.deadline());
+        let queue = here.queue();
+        here.run_authorized(async move { queue.commit_handover(end).await })
+            .await
     }
 }
 

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use sluice_queues::{
-    BulkRequest, Cancelled, CancelledMessages, DeadLetter, DeadLetterAction, Error,
-    InspectedMessage, Intervened, Intervention, JobPosition, PageRequest, Queue, ReasonCounts,
-    ReplayId, ReplaySelection, ReplayStatus, ResultPage, SearchCursor, Selector, TakenDeadLetters,
+    BulkRequest, Cancelled, CancelledMessages, DeadLetter, DeadLetterAction, InspectedMessage,
+    Intervened, Intervention, JobPosition, PageRequest, ReasonCounts, ReplayId, ReplaySelection,
+    ReplayStatus, ResultPage, SearchCursor, Selector, TakenDeadLetters,
 };
-use sluice_runtime::Deadline;
 use sluice_types::TopicName;
 
-use super::{Effect, QueueCommand};
+use super::{CallError, Effect, Here, OwnerCall, ToQueue};
 
 fn effect_of(request: &BulkRequest) -> Effect {
     if request.is_preview {
@@ -22,142 +21,175 @@ fn effect_of(request: &BulkRequest) -> Effect {
 }
 
 /// The command to look up a page of messages.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct FindMessages {
     pub selector: Selector,
     pub page: PageRequest,
 }
 
-impl QueueCommand for FindMessages {
-    const PATH: &'static str = "/calls/queue/messages";
+impl OwnerCall for FindMessages {
+    const NAME: &'static str = "queue/messages";
 
+    type To = ToQueue;
     type Output = ResultPage<InspectedMessage>;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<Self::Output, Error> {
-        queue
-            .find_messages(&self.selector, &self.page, deadline.instant())
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self { selector, page } = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move { queue.find_messages(&selector, &page, end).await })
             .await
     }
 }
 
 /// The command to act on the message at a position.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Intervene {
     pub position: JobPosition,
     pub intervention: Intervention,
 }
 
-impl QueueCommand for Intervene {
-    const PATH: &'static str = "/calls/queue/intervene";
+impl OwnerCall for Intervene {
+    const NAME: &'static str = "queue/intervene";
 
+    type To = ToQueue;
     type Output = Intervened;
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Intervened, Error> {
-        queue.intervene(&self.position, &self.intervention).await
+    fn effect(&self) -> Effect {
+        Effect::WriteOnce
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let it = self.clone();
+        let queue = here.queue();
+        here.run_authorized(async move { queue.intervene(&it.position, &it.intervention).await })
+            .await
     }
 }
 
 /// The command to end the message at a position.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Cancel(pub JobPosition);
 
-impl QueueCommand for Cancel {
-    const PATH: &'static str = "/calls/queue/cancel";
+impl OwnerCall for Cancel {
+    const NAME: &'static str = "queue/cancel";
 
+    type To = ToQueue;
     type Output = Cancelled;
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Cancelled, Error> {
-        queue.cancel(&self.0).await
+    fn effect(&self) -> Effect {
+        Effect::WriteOnce
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self(position) = self.clone();
+        let queue = here.queue();
+        here.run_authorized(async move { queue.cancel(&position).await })
+            .await
     }
 }
 
 /// The command to end the selected messages.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct CancelSelected(pub BulkRequest);
 
-impl QueueCommand for CancelSelected {
-    const PATH: &'static str = "/calls/queue/cancel-selected";
+impl OwnerCall for CancelSelected {
+    const NAME: &'static str = "queue/cancel-selected";
 
+    type To = ToQueue;
     type Output = CancelledMessages;
 
     fn effect(&self) -> Effect {
         effect_of(&self.0)
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<CancelledMessages, Error> {
-        queue.cancel_selected(&self.0, deadline.instant()).await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self(request) = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move { queue.cancel_selected(&request, end).await })
+            .await
     }
 }
 
 /// The command to list a page of open dead letters.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ListDeadLetters {
     pub selector: Selector,
     pub page: PageRequest,
 }
 
-impl QueueCommand for ListDeadLetters {
-    const PATH: &'static str = "/calls/queue/dead-letters";
+impl OwnerCall for ListDeadLetters {
+    const NAME: &'static str = "queue/dead-letters";
 
+    type To = ToQueue;
     type Output = ResultPage<DeadLetter>;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<Self::Output, Error> {
-        queue
-            .list_dead_letters(&self.selector, &self.page, deadline.instant())
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self { selector, page } = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move { queue.list_dead_letters(&selector, &page, end).await })
             .await
     }
 }
 
 /// The command to count open dead letters by reason.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct CountDeadLetters {
     pub selector: Selector,
     pub page: PageRequest,
 }
 
-impl QueueCommand for CountDeadLetters {
-    const PATH: &'static str = "/calls/queue/count-dead-letters";
+impl OwnerCall for CountDeadLetters {
+    const NAME: &'static str = "queue/count-dead-letters";
 
+    type To = ToQueue;
     type Output = ReasonCounts;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<ReasonCounts, Error> {
-        queue
-            .count_dead_letters(&self.selector, &self.page, deadline.instant())
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self { selector, page } = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move { queue.count_dead_letters(&selector, &page, end).await })
             .await
     }
 }
 
 /// The command to redrive or discard the selected dead letters.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct TakeDeadLetters {
     pub request: BulkRequest,
     pub action: DeadLetterAction,
 }
 
-impl QueueCommand for TakeDeadLetters {
-    const PATH: &'static str = "/calls/queue/take-dead-letters";
+impl OwnerCall for TakeDeadLetters {
+    const NAME: &'static str = "queue/take-dead-letters";
 
+    type To = ToQueue;
     type Output = TakenDeadLetters;
 
     fn effect(&self) -> Effect {
         effect_of(&self.request)
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<TakenDeadLetters, Error> {
-        queue
-            .take_dead_letters(&self.request, self.action, deadline.instant())
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self { request, action } = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move { queue.take_dead_letters(&request, action, end).await })
             .await
     }
 }
@@ -166,110 +198,125 @@ impl QueueCommand for TakeDeadLetters {
 #[derive(Serialize, Deserialize)]
 pub struct ListRemovedTopics;
 
-impl QueueCommand for ListRemovedTopics {
-    const PATH: &'static str = "/calls/queue/removed-topics";
+impl OwnerCall for ListRemovedTopics {
+    const NAME: &'static str = "queue/removed-topics";
 
+    type To = ToQueue;
     type Output = BTreeSet<TopicName>;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Self::Output, Error> {
-        Ok(queue.removed_topics().await)
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        here.run_authorized(async move { Ok(queue.removed_topics().await) })
+            .await
     }
 }
 
 /// The command to show what a replay would do.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct PreviewReplay {
     pub id: Option<ReplayId>,
     pub selection: ReplaySelection,
     pub after: Option<SearchCursor>,
 }
 
-impl QueueCommand for PreviewReplay {
-    const PATH: &'static str = "/calls/queue/preview-replay";
+impl OwnerCall for PreviewReplay {
+    const NAME: &'static str = "queue/preview-replay";
 
+    type To = ToQueue;
     type Output = ReplayStatus;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<ReplayStatus, Error> {
-        let id = self
-            .id
-            .clone()
-            .unwrap_or_else(|| queue.default_replay_id(&self.selection));
-        queue
-            .preview_replay(
-                &id,
-                &self.selection,
-                self.after.as_ref(),
-                deadline.instant(),
-            )
-            .await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let it = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move {
+            let id = it
+                .id
+                .unwrap_or_else(|| queue.default_replay_id(&it.selection));
+            queue
+                .preview_replay(&id, &it.selection, it.after.as_ref(), end)
+                .await
+        })
+        .await
     }
 }
 
 /// The command to start a replay, unless the queue knows its id.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct StartReplay {
     pub id: Option<ReplayId>,
     pub selection: ReplaySelection,
 }
 
-impl QueueCommand for StartReplay {
-    const PATH: &'static str = "/calls/queue/start-replay";
+impl OwnerCall for StartReplay {
+    const NAME: &'static str = "queue/start-replay";
 
+    type To = ToQueue;
     type Output = ReplayStatus;
 
     fn effect(&self) -> Effect {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<ReplayStatus, Error> {
-        let id = self
-            .id
-            .clone()
-            .unwrap_or_else(|| queue.default_replay_id(&self.selection));
-        queue
-            .start_replay(&id, &self.selection, deadline.instant())
-            .await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let it = self.clone();
+        let queue = here.queue();
+        let end = here.call.deadline().instant();
+        here.run_authorized(async move {
+            let id = it
+                .id
+                .unwrap_or_else(|| queue.default_replay_id(&it.selection));
+            queue.start_replay(&id, &it.selection, end).await
+        })
+        .await
     }
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct ListReplays;
 
-impl QueueCommand for ListReplays {
-    const PATH: &'static str = "/calls/queue/replays";
+impl OwnerCall for ListReplays {
+    const NAME: &'static str = "queue/replays";
 
+    type To = ToQueue;
     type Output = Vec<ReplayStatus>;
 
     fn effect(&self) -> Effect {
         Effect::Read
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Vec<ReplayStatus>, Error> {
-        Ok(queue.replays())
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let queue = here.queue();
+        here.run_authorized(async move { Ok(queue.replays()) })
+            .await
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct StopReplay(pub ReplayId);
 
-impl QueueCommand for StopReplay {
-    const PATH: &'static str = "/calls/queue/stop-replay";
+impl OwnerCall for StopReplay {
+    const NAME: &'static str = "queue/stop-replay";
 
+    type To = ToQueue;
     type Output = ReplayStatus;
 
     fn effect(&self) -> Effect {
         Effect::Write
     }
 
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<ReplayStatus, Error> {
-        queue.stop_replay(&self.0).await
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, CallError> {
+        let Self(id) = self.clone();
+        let queue = here.queue();
+        here.run_authorized(async move { queue.stop_replay(&id).await })
+            .await
     }
 }

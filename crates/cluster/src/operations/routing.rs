@@ -2,7 +2,7 @@
 //! limits.
 //!
 //! ```text
-//!   find the target, for example the running session <-------------------------------+
+//!   locate the recipient, for example the running session <--------------------------+
 //!     +-- on this node: run -------------> result                                     |
 //!     |                               +--> the session ended or moved meanwhile ------+
 //!     +-- on another node: send ---------> result                                     |
@@ -33,17 +33,18 @@
 
 use std::pin::pin;
 
-use sluice_types::ConsumerId;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attempt, CallError, PeerError, PeerResponse, RequestTimes};
-use crate::ownership::{
-    Error, Owner, Ownership, RoutedRequest, ServedBy, SessionHost, SessionLeft,
+use super::{
+    Addressed, Attempt, Call, CallError, Here, Located, NodeOf, OwnerCall, PeerError, PeerResponse,
+    Peers, Recipient,
 };
+use crate::ownership::{Error, Owner, Ownership, ServedBy, SessionHost, SessionLeft};
 
 /// What an operation changes. Whether it is sent to another node again, and what the client is told
 /// then, follows from this and from [`Applied`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// The request leaves no lasting change if its response is lost. Subscribing belongs here: a
     /// session whose client did not get the response is found by the same subscribe, or expires.
@@ -80,7 +81,7 @@ impl Effect {
 }
 
 /// Whether a request that ended with an error was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
     /// The request was not applied, not by an earlier attempt either: it is refused.
     Refused,
@@ -116,94 +117,96 @@ pub enum TargetGone {
     QueueClosed,
 }
 
-/// The steps of an operation that only one node can serve.
-pub trait RoutedOperation {
-    /// What the operation needs on the serving node, for example the running session.
-    type Target;
-    /// The result on the serving node, which can be an error.
-    type Output;
-
-    fn routed(&mut self) -> &mut RoutedRequest;
-
-    /// Returns the session that the operation uses, if there is one.
-    fn consumer_id(&self) -> Option<ConsumerId> {
-        None
-    }
-
-    /// Finds the target, or returns [`Error::OnOtherNode`].
-    async fn find_target(&mut self) -> Result<Self::Target, Error>;
-
-    /// Serves the operation on this node.
-    async fn run(&self, target: &Self::Target) -> Result<Self::Output, TargetGone>;
-
-    /// Returns whether a result of this node can be used. It cannot if another node owns the
-    /// session by now.
-    fn may_send(_: &Self::Output) -> bool {
-        true
-    }
-
-    /// Has the operation served by another node.
-    async fn send(
-        &self,
-        attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<Self::Output>, PeerError>;
-}
-
-/// Serves an operation on the node that has its target. If the last attempt fails, see
-/// [`RoutedRequest::may_be_applied`] for the earlier ones.
+/// Serves a call on the node that has its recipient. If the last attempt fails, see
+/// [`may_be_applied`](crate::ownership::RoutedRequest::may_be_applied) for the earlier ones.
 ///
 /// # Errors
-/// [`CallError::Session`] if there is no target, and [`CallError::timeout`].
-pub async fn route<O: RoutedOperation>(
+/// Those of the recipient and of the call, also from another node, and [`CallError::timeout`].
+pub async fn route<C: OwnerCall>(
     ownership: &Ownership<impl SessionHost>,
-    effect: Effect,
-    times: RequestTimes,
-    mut operation: O,
-) -> Result<O::Output, CallError> {
-    let end = times.client_deadline;
+    peers: &impl Peers,
+    node: &NodeOf<C>,
+    call: &mut Call<'_>,
+    addressed: &Addressed<C>,
+) -> Result<C::Output, CallError> {
+    let Addressed { to, arguments } = addressed;
+    let effect = arguments.effect();
+    let end = call.times.client_deadline;
     let mut wants_one_record = false;
     // The last target is kept until the next one is found, so that a session does not expire while a
     // request waits for it.
     let mut last_target = None;
     loop {
         // The steps are pinned here, because a future that is passed on by value is copied.
-        let found = timeout_at(end, pin!(operation.find_target())).await;
-        let target = match found.map_err(|_| CallError::timeout(effect))? {
-            Err(Error::OnOtherNode(owner)) => {
+        let located = timeout_at(end, pin!(to.locate(node, call))).await;
+        if effect == Effect::Delete && call.deleted.is_none() {
+            call.deleted = to.consumer_id().and_then(|id| ownership.topics_of(id));
+        }
+        let target = match located.map_err(|_| CallError::timeout(effect))? {
+            Ok(Located::Here(target)) => &*last_target.insert(target),
+            Ok(Located::At(owner)) => {
                 last_target = None;
-                let operation = &mut operation;
                 let one = &mut wants_one_record;
                 // Boxed, because the future is large, and most requests are not forwarded.
-                match Box::pin(forward(ownership, effect, &times, operation, owner, one)).await? {
-                    Some(output) => return Ok(output),
-                    None => continue,
+                match Box::pin(forward(ownership, peers, call, addressed, owner, one)).await {
+                    Ok(Some(output)) => return Ok(output),
+                    Ok(None) => continue,
+                    Err(CallError::Session(error)) => {
+                        return arguments.without_recipient(error, call);
+                    }
+                    Err(error) => return Err(error),
                 }
             }
-            found => last_target.insert(found?),
+            Err(CallError::Session(error)) => return arguments.without_recipient(error, call),
+            Err(error) => return Err(error),
         };
-        let served = timeout_at(end, pin!(operation.run(target))).await;
-        let routed = operation.routed();
-        match served.map_err(|_| CallError::timeout(effect))? {
-            Ok(output) if O::may_send(&output) => {
-                routed.served_by = Some(ServedBy::ThisNode);
-                return Ok(output);
+        let here = Here {
+            node,
+            call: &*call,
+            to,
+            target,
+        };
+        let served = timeout_at(end, pin!(arguments.run(here))).await;
+        let result = match served.map_err(|_| CallError::timeout(effect))? {
+            Ok(mut output) => {
+                if C::payload(&mut output).is_none_or(|payload| payload.may_send()) {
+                    Ok(output)
+                } else if call.routed.is_forwarded() {
+                    return Err(Error::Misdirected { epoch: None }.into());
+                } else {
+                    continue;
+                }
             }
-            Ok(_) if routed.is_forwarded() => return Err(Error::Misdirected { epoch: None }.into()),
-            Ok(_) | Err(TargetGone::QueueClosed) => {}
-            Err(TargetGone::SessionLeft(how)) => routed.session_left(how),
-        }
+            Err(CallError::TargetGone(TargetGone::SessionLeft(how))) => {
+                call.routed.session_left(how);
+                continue;
+            }
+            // A queue can close while it runs the call.
+            Err(CallError::TargetGone(TargetGone::QueueClosed)) => {
+                if effect.allows_another_attempt(Applied::Unknown) {
+                    continue;
+                }
+                Err(CallError::OutcomeUnknown)
+            }
+            Err(CallError::TimedOut) => Err(CallError::timeout(effect)),
+            Err(error) => Err(error),
+        };
+        call.routed.served_by = Some(ServedBy::ThisNode);
+        return result;
     }
 }
 
-/// Sends an operation to another node once. Returns `None` if another attempt follows.
-async fn forward<O: RoutedOperation>(
+/// Sends a call to another node once. Returns `None` if another attempt follows.
+async fn forward<C: OwnerCall>(
     ownership: &Ownership<impl SessionHost>,
-    effect: Effect,
-    times: &RequestTimes,
-    operation: &mut O,
+    peers: &impl Peers,
+    call: &mut Call<'_>,
+    addressed: &Addressed<C>,
     owner: Owner,
     wants_one_record: &mut bool,
-) -> Result<Option<O::Output>, CallError> {
+) -> Result<Option<C::Output>, CallError> {
+    let effect = addressed.arguments.effect();
+    let times = call.times;
     let responded = {
         let give_up = pin!(wait_until_useless(ownership, &owner, effect));
         let attempt = Attempt {
@@ -211,25 +214,28 @@ async fn forward<O: RoutedOperation>(
             wants_one_record: *wants_one_record,
             give_up,
         };
-        operation.send(attempt).await
+        peers.forward(call, addressed, attempt).await
     };
     let may_be_applied = match responded {
-        Ok(PeerResponse::Responded(output, applied)) => {
-            let is_undecided = applied.is_some_and(|it| effect.allows_another_attempt(it));
-            // The owner may be cut off while this node is not. Then the next owner decides.
-            if !is_undecided
-                || timeout_at(times.remote_deadline, ownership.has_quorum()).await != Ok(true)
-            {
-                operation.routed().served_by = Some(ServedBy::OtherNode(owner.node.name));
-                return Ok(Some(output));
-            }
+        // The owner may be cut off while this node is not. Then the next owner decides.
+        Ok(PeerResponse::Served(Err(error)))
+            if effect.allows_another_attempt(error.applied)
+                && timeout_at(times.remote_deadline, ownership.has_quorum()).await == Ok(true) =>
+        {
             tracing::debug!(owner = %owner.node, "the owner has no quorum, but this node has");
-            applied == Some(Applied::Unknown)
+            error.applied == Applied::Unknown
         }
-        Ok(PeerResponse::Misdirected(epoch)) => match operation.consumer_id().zip(epoch) {
+        Ok(PeerResponse::Served(result)) => {
+            call.routed.served_by = Some(ServedBy::OtherNode(owner.node.name));
+            return match result {
+                Ok(output) => Ok(Some(output)),
+                Err(error) => Err(CallError::Coded(Box::new(error))),
+            };
+        }
+        Ok(PeerResponse::Misdirected(epoch)) => match addressed.to.consumer_id().zip(epoch) {
             Some((id, epoch)) if owner.epoch.is_none_or(|known| known < epoch) => {
                 ownership
-                    .catch_up(&id, epoch, times.catch_up_deadline())
+                    .catch_up(id, epoch, times.catch_up_deadline())
                     .await;
                 return if Instant::now() < times.remote_deadline {
                     Ok(None)
@@ -255,9 +261,8 @@ async fn forward<O: RoutedOperation>(
             error.applied() == Applied::Unknown && effect.is_lasting()
         }
     };
-    let routed = operation.routed();
-    routed.may_be_applied |= may_be_applied;
-    routed.avoid(owner.node);
+    call.routed.may_be_applied |= may_be_applied;
+    call.routed.avoid(owner.node);
     Ok(None)
 }
 

@@ -7,25 +7,45 @@ use sluice_kafka::Error::OutcomeUnknown;
 use sluice_types::{AdminRight, ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions};
 
 use super::{
-    Attempt, Call, CallError, Effect, Operations, PeerCall, PeerError, PeerResponse, Peers,
-    RoutedOperation, TargetGone, route,
+    Addressed, Call, CallError, Effect, Here, Located, Operations, OwnerCall, Peers, Recipient,
+    route,
 };
-use crate::ownership::{Error, LocalSession, RoutedRequest, SessionChange, SessionLeft};
+use crate::ownership::{Error, LocalSession, Ownership, SessionChange};
+
+/// A running session of any principal.
+#[derive(Serialize, Deserialize)]
+pub struct AnySession(ConsumerId);
+
+impl Recipient for AnySession {
+    type Node = Ownership;
+    type Target = LocalSession;
+
+    fn consumer_id(&self) -> Option<&ConsumerId> {
+        Some(&self.0)
+    }
+
+    async fn locate(
+        &self,
+        ownership: &Ownership,
+        call: &mut Call<'_>,
+    ) -> Result<Located<LocalSession>, CallError> {
+        let mut routed = call.routed.for_operator();
+        let finding = ownership.find_session(&self.0, call.deadline(), &mut routed);
+        let located = finding.await?;
+        if let Located::Here(session) = &located {
+            call.routed.session_found(session.entry().clone());
+        }
+        Ok(located)
+    }
+}
 
 /// A request to a session to continue at other offsets, and to commit them for its group.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct OperatorSeek {
-    pub id: ConsumerId,
     pub group: GroupId,
     pub targets: Offsets,
     /// A partition in here is moved only if this is the group's committed offset.
     pub expected: PartitionMap<Option<Offset>>,
-}
-
-impl PeerCall for OperatorSeek {
-    const PATH: &'static str = "/calls/seek";
-
-    type Response = Partitions;
 }
 
 impl<P: Peers> Operations<'_, P> {
@@ -38,101 +58,81 @@ impl<P: Peers> Operations<'_, P> {
     pub async fn seek(
         &self,
         call: &Call<'_>,
-        seek: &OperatorSeek,
+        id: ConsumerId,
+        seek: OperatorSeek,
     ) -> Result<Partitions, CallError> {
-        call.caller().check(&RequiredRights {
-            admin: Some(AdminRight::Write),
-            group: Some(&seek.group),
-            read: seek.targets.topics().keys().collect(),
-            ..RequiredRights::default()
-        })?;
-        let seeking = Seeking {
-            operations: self,
-            routed: call.routed.for_operator(),
-            call,
-            seek,
+        let addressed = Addressed {
+            to: AnySession(id),
+            arguments: seek,
         };
-        match route(self.ownership, Effect::WriteOnce, call.times, seeking).await {
-            Err(CallError::Session(Error::ConsumerNotFound)) => Ok(Partitions::new()),
-            moved => moved?,
-        }
+        let required = addressed.arguments.required_rights(&addressed.to);
+        call.caller().check(&required)?;
+        let ownership = self.ownership;
+        route(
+            ownership,
+            self.peers,
+            ownership,
+            &mut call.clone(),
+            &addressed,
+        )
+        .await
     }
 }
 
-struct Seeking<'a, P> {
-    operations: &'a Operations<'a, P>,
-    routed: RoutedRequest,
-    call: &'a Call<'a>,
-    seek: &'a OperatorSeek,
-}
+impl OwnerCall for OperatorSeek {
+    const NAME: &'static str = "operator/seek";
 
-impl<P> Seeking<'_, P> {
-    async fn seek_here(&self, session: &LocalSession) -> Result<Partitions, SessionError> {
-        let handle = session.handle();
-        let deadline = self.call.times.work_deadline;
-        if handle.spec().group_id != self.seek.group {
+    type To = AnySession;
+    type Output = Partitions;
+
+    fn effect(&self) -> Effect {
+        Effect::WriteOnce
+    }
+
+    fn required_rights<'a>(&'a self, _: &'a AnySession) -> RequiredRights<'a> {
+        RequiredRights {
+            admin: Some(AdminRight::Write),
+            group: Some(&self.group),
+            read: self.targets.topics().keys().collect(),
+            ..RequiredRights::default()
+        }
+    }
+
+    async fn run(&self, here: Here<'_, AnySession>) -> Result<Partitions, CallError> {
+        let handle = here.target.handle();
+        let deadline = here.call.deadline();
+        if handle.spec().group_id != self.group {
             return Ok(Partitions::new());
         }
-        let targets = self.seek.targets.clone();
-        let expected = self.seek.expected.clone();
-        let sought = handle.seek(Seek::Operator { targets, expected }, deadline);
-        let offsets = sought.await?;
+        let targets = self.targets.clone();
+        let expected = self.expected.clone();
+        let seeking = handle.seek(Seek::Operator { targets, expected }, deadline);
+        let offsets = match seeking.await {
+            // The registry may have got the seek before the session has ended here.
+            Err(SessionError::NotOnThisNode) => return Err(CallError::OutcomeUnknown),
+            sought => sought?,
+        };
         let partitions = offsets.partitions();
         if partitions.is_empty() {
             return Ok(partitions);
         }
-        let operator = self.call.caller().principal().map(|it| &it.name);
+        let operator = here.call.caller().principal().map(|it| &it.name);
         let change = SessionChange::Sought(operator, &offsets);
-        self.operations.ownership.observe(session, change);
+        here.node.observe(here.target, change);
         let why = match handle.commit(Commit::Operator(offsets), deadline).await {
             Ok(committed) if committed.not_assigned.is_empty() => return Ok(partitions),
             Ok(_) => "the group has revoked a partition".to_owned(),
             Err(error) => error.to_string(),
         };
-        let id = &self.seek.id;
-        Err(OutcomeUnknown(format!(
-            "the session {id} has moved, but not committed: {why}"
-        ))
-        .into())
-    }
-}
-
-impl<P: Peers> RoutedOperation for Seeking<'_, P> {
-    type Target = LocalSession;
-    type Output = Result<Partitions, CallError>;
-
-    fn routed(&mut self) -> &mut RoutedRequest {
-        &mut self.routed
+        let id = &here.to.0;
+        let detail = format!("the session {id} has moved, but not committed: {why}");
+        Err(OutcomeUnknown(detail).into())
     }
 
-    fn consumer_id(&self) -> Option<ConsumerId> {
-        Some(self.seek.id.clone())
-    }
-
-    async fn find_target(&mut self) -> Result<LocalSession, Error> {
-        let ownership = self.operations.ownership;
-        let deadline = self.call.times.work_deadline;
-        let finding = ownership.find_session(&self.seek.id, deadline, &mut self.routed);
-        finding.await
-    }
-
-    async fn run(&self, session: &LocalSession) -> Result<Self::Output, TargetGone> {
-        match self.seek_here(session).await {
-            Ok(moved) => Ok(Ok(moved)),
-            Err(SessionError::HandoverInProgress) => {
-                Err(TargetGone::SessionLeft(SessionLeft::Moving))
-            }
-            // The registry may have got the seek before the session has ended here.
-            Err(SessionError::NotOnThisNode) => Ok(Err(CallError::OutcomeUnknown)),
-            Err(error) => Ok(Err(error.into())),
+    fn without_recipient(&self, error: Error, _: &Call<'_>) -> Result<Partitions, CallError> {
+        match error {
+            Error::ConsumerNotFound => Ok(Partitions::new()),
+            error => Err(error.into()),
         }
-    }
-
-    async fn send(
-        &self,
-        attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<Self::Output>, PeerError> {
-        let sending = self.operations.peers.forward(self.call, self.seek, attempt);
-        Ok(sending.await?.map(|returned| Ok(returned?.value)))
     }
 }

@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::core::{Core, ReconcilePause};
+use super::error::NotHere;
 use super::host::{RunningSession, SessionHost};
 use super::locate::{not_found, wait_until_owned};
 use super::supervisor::BACKOFF;
@@ -41,9 +42,9 @@ pub(super) async fn find_owned<H: SessionHost>(
     id: &sluice_types::ConsumerId,
     deadline: Deadline,
     request: &RoutedRequest,
-) -> Result<SessionView, Error> {
+) -> Result<SessionView, NotHere> {
     if core.is_stopping() {
-        return Err(Error::ShuttingDown);
+        return Err(Error::ShuttingDown.into());
     }
     let session = find_to_delete(core, id, deadline, request).await?;
     if core.is_ours(&session) {

@@ -5,6 +5,7 @@ use sluice_actors::SessionError;
 use sluice_types::{Epoch, PrincipalName};
 
 use super::Owner;
+use crate::operations::Located;
 
 /// The reason why a session could not be used, created or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,9 +31,6 @@ pub enum Error {
     /// The session had no running owner before the deadline, because it is restarted or moved.
     #[error("the consumer is being restarted or moved")]
     OwnerUnavailable,
-    /// Another node owns the session. The request must be forwarded to it.
-    #[error("the consumer runs on node {}", .0.node)]
-    OnOtherNode(Owner),
     /// Another node forwarded the request to this one, but this node is not the owner.
     #[error("the consumer does not run on this node")]
     Misdirected {
@@ -61,5 +59,40 @@ impl From<SessionAccessError> for Error {
             SessionAccessError::Hidden => Self::ConsumerNotFound,
             SessionAccessError::Denied(denied) => Self::AccessDenied(denied),
         }
+    }
+}
+
+/// The reason why a search for a session ends without it. Both reasons end all of its steps.
+#[derive(Debug)]
+pub(super) enum NotHere {
+    /// The request must be forwarded to this node.
+    At(Owner),
+    Failed(Error),
+}
+
+impl From<Error> for NotHere {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<SessionError> for NotHere {
+    fn from(error: SessionError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<sluice_kafka::Error> for NotHere {
+    fn from(error: sluice_kafka::Error) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// Returns the result of a search, in which another node is no error.
+pub(super) fn located<T>(searched: Result<T, NotHere>) -> Result<Located<T>, Error> {
+    match searched {
+        Ok(found) => Ok(Located::Here(found)),
+        Err(NotHere::At(owner)) => Ok(Located::At(owner)),
+        Err(NotHere::Failed(error)) => Err(error),
     }
 }

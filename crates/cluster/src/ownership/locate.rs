@@ -11,6 +11,7 @@ use sluice_runtime::Deadline;
 use sluice_types::{Claim, ConsumerId};
 
 use super::core::{ActiveRequest, Core};
+use super::error::NotHere;
 use super::host::{RunningSession, SessionHost};
 use super::{Error, LocalHost, Owner, RoutedRequest, SessionLeft};
 
@@ -47,7 +48,7 @@ pub(super) async fn find_session<H: SessionHost>(
     id: &ConsumerId,
     deadline: Deadline,
     request: &mut RoutedRequest,
-) -> Result<LocalSession<H>, Error> {
+) -> Result<LocalSession<H>, NotHere> {
     let ended_claim = match request.left_session() {
         Some((SessionLeft::Ended, session)) => Some(session.claim()),
         Some((SessionLeft::Moving, session)) => {
@@ -93,14 +94,14 @@ pub(super) async fn wait_for_move<H: SessionHost>(
 /// session is known to have ended.
 ///
 /// # Errors
-/// [`Error::OnOtherNode`] at once if the session runs on another node.
+/// [`NotHere::At`] at once if the session runs on another node.
 pub(super) async fn locate<H: SessionHost>(
     core: &Arc<Core<H>>,
     id: &ConsumerId,
     deadline: Deadline,
     request: &RoutedRequest,
     ended_claim: Option<&Claim>,
-) -> Result<LocalSession<H>, Error> {
+) -> Result<LocalSession<H>, NotHere> {
     let mut active_request = None;
     let look =
         |session: &SessionView| find_running(core, session, ended_claim, &mut active_request);
@@ -118,7 +119,7 @@ pub(super) async fn wait_until_owned<H: SessionHost>(
     id: &ConsumerId,
     deadline: Deadline,
     request: &RoutedRequest,
-) -> Result<SessionView, Error> {
+) -> Result<SessionView, NotHere> {
     let look = |session: &SessionView| core.is_ours(session).then_some(());
     let (session, ()) = wait_for_session(core, id, deadline, request, look).await?;
     Ok(session)
@@ -132,9 +133,9 @@ async fn wait_for_session<H: SessionHost, T>(
     deadline: Deadline,
     request: &RoutedRequest,
     mut find: impl FnMut(&SessionView) -> Option<T>,
-) -> Result<(SessionView, T), Error> {
+) -> Result<(SessionView, T), NotHere> {
     if core.is_stopping() {
-        return Err(Error::ShuttingDown);
+        return Err(Error::ShuttingDown.into());
     }
     // Usually the session is ready, and there is no need to wait for changes.
     let session = active_session(core, id, request).await?;
@@ -158,14 +159,14 @@ async fn wait_for_session<H: SessionHost, T>(
             () = changes.changed() => {}
             _ = local_changes.changed() => {}
             () = tokio::time::sleep(RECHECK_INTERVAL) => {}
-            () = core.wait_until_stopped() => return Err(Error::ShuttingDown),
+            () = core.wait_until_stopped() => return Err(Error::ShuttingDown.into()),
             () = tokio::time::sleep_until(deadline.instant()) => {
                 // Without a lease, this node may not open the session.
                 let is_cut_off = core.is_ours(&session) && core.identity.remaining_lease().is_zero();
                 if is_cut_off {
-                    return Err(Error::NoQuorum);
+                    return Err(Error::NoQuorum.into());
                 }
-                return Err(Error::OwnerUnavailable);
+                return Err(Error::OwnerUnavailable.into());
             }
         }
     }
@@ -226,16 +227,16 @@ pub(super) fn check_owned_here<H: SessionHost>(
     core: &Core<H>,
     session: &SessionView,
     request: &RoutedRequest,
-) -> Result<(), Error> {
+) -> Result<(), NotHere> {
     if core.is_ours(session) {
         return Ok(());
     }
     let epoch = session.epoch;
     if request.is_forwarded() {
-        return Err(Error::Misdirected { epoch: Some(epoch) });
+        return Err(Error::Misdirected { epoch: Some(epoch) }.into());
     }
     match request.reachable_address(&session.owner, &core.registry) {
-        Some(address) => Err(Error::OnOtherNode(Owner {
+        Some(address) => Err(NotHere::At(Owner {
             node: session.owner.clone(),
             address,
             epoch: Some(epoch),

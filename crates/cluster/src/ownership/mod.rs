@@ -51,6 +51,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
 use self::core::Core;
+use self::error::located;
 pub use deletion::DeleteReason;
 pub use error::Error;
 pub use handover::Destinations;
@@ -66,6 +67,7 @@ pub use subscribe::SubscribeDeadlines;
 use sluice_access_rules::needed_rights;
 
 use crate::identity::NodeIdentity;
+use crate::operations::Located;
 
 /// How long a shutdown waits for deletions and handovers that are in progress.
 const FINISH_TASKS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -152,11 +154,6 @@ impl<H: SessionHost> Ownership<H> {
         self.core.observe(&session.session, change);
     }
 
-    /// Returns the access rules that are in force; `None` without access control.
-    pub(crate) fn rules(&self) -> &watch::Receiver<Option<Arc<Rules>>> {
-        &self.core.rules
-    }
-
     /// Registers the metrics of handovers.
     ///
     /// # Errors
@@ -187,13 +184,13 @@ impl<H: SessionHost> Ownership<H> {
         from: ResumeFrom,
         deadlines: SubscribeDeadlines,
         request: &RoutedRequest,
-    ) -> Result<SubscribeResult, Error> {
+    ) -> Result<Located<SubscribeResult>, Error> {
         if self.has_embedded_broker && !spec.assignment_strategy.is_cooperative() {
             return Err(Error::from(sluice_kafka::Error::Unsupported(
                 "use an assignment_strategy other than cooperative-sticky",
             )));
         }
-        subscribe::subscribe(&self.core, id, spec, from, deadlines, request).await
+        located(subscribe::subscribe(&self.core, id, spec, from, deadlines, request).await)
     }
 
     /// Finds the running session for a request. While the session is restarted, this waits.
@@ -202,7 +199,7 @@ impl<H: SessionHost> Ownership<H> {
     /// [`RoutedRequest::session_left`] and call this again: it returns the successor.
     ///
     /// # Errors
-    /// [`Error::OnOtherNode`]. [`Error::Misdirected`]. [`Error::ConsumerNotFound`], only after a
+    /// [`Error::Misdirected`]. [`Error::ConsumerNotFound`], only after a
     /// linearizable read of the registry. [`Error::AccessDenied`], also if the session has ended
     /// because the caller lost a right. [`Error::OwnerUnavailable`] if no session was available
     /// before the deadline. [`Error::NoQuorum`]. [`Error::ShuttingDown`].
@@ -211,8 +208,8 @@ impl<H: SessionHost> Ownership<H> {
         id: &ConsumerId,
         deadline: Deadline,
         request: &mut RoutedRequest,
-    ) -> Result<LocalSession<H>, Error> {
-        locate::find_session(&self.core, id, deadline, request).await
+    ) -> Result<Located<LocalSession<H>>, Error> {
+        located(locate::find_session(&self.core, id, deadline, request).await)
     }
 
     /// Finds a session that is to be deleted. Subscribes for this id that have not created a
@@ -225,8 +222,8 @@ impl<H: SessionHost> Ownership<H> {
         id: &ConsumerId,
         deadline: Deadline,
         request: &RoutedRequest,
-    ) -> Result<SessionView, Error> {
-        deletion::find_owned(&self.core, id, deadline, request).await
+    ) -> Result<Located<SessionView>, Error> {
+        located(deletion::find_owned(&self.core, id, deadline, request).await)
     }
 
     /// Deletes a session of this node. Returns when the registry has marked it as deleted. Its
@@ -250,16 +247,16 @@ impl<H: SessionHost> Ownership<H> {
     /// Finds the registry's entry of a session, whether the session runs now or not.
     ///
     /// # Errors
-    /// [`Error::OnOtherNode`]. [`Error::Misdirected`]. [`Error::ConsumerNotFound`].
+    /// [`Error::Misdirected`]. [`Error::ConsumerNotFound`].
     /// [`Error::NoQuorum`].
     pub async fn find_entry(
         &self,
         id: &ConsumerId,
         request: &RoutedRequest,
-    ) -> Result<SessionView, Error> {
+    ) -> Result<Located<SessionView>, Error> {
         let session = locate::active_session(&self.core, id, request).await?;
-        locate::check_owned_here(&self.core, &session, request)?;
-        Ok(session)
+        let checked = locate::check_owned_here(&self.core, &session, request);
+        located(checked.map(|()| session))
     }
 
     /// Returns the current state of a session of this node, without waiting for a restart. Does not

@@ -8,6 +8,7 @@ use sluice_types::{NodeId, NodeName};
 
 use super::host::SessionHost;
 use super::{Error, Owner, Ownership, RoutedRequest};
+use crate::operations::Located;
 
 /// The maximum time between two checks while a request waits.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,7 +31,6 @@ impl<H: SessionHost> Ownership<H> {
     /// incarnation yet.
     ///
     /// # Errors
-    /// [`Error::OnOtherNode`] if it is another process, and the node is alive.
     /// [`Error::OwnerUnavailable`] if the process could not be reached before the deadline, or if
     /// another node forwarded the request. [`Error::NoQuorum`].
     pub async fn find_process(
@@ -38,9 +38,9 @@ impl<H: SessionHost> Ownership<H> {
         name: &NodeName,
         deadline: Deadline,
         request: &RoutedRequest,
-    ) -> Result<NodeProcess, Error> {
+    ) -> Result<Located<NodeProcess>, Error> {
         if *name == self.core.identity.name() {
-            return Ok(NodeProcess::Local);
+            return Ok(Located::Here(NodeProcess::Local));
         }
         if request.is_forwarded() {
             return Err(Error::OwnerUnavailable);
@@ -55,17 +55,17 @@ impl<H: SessionHost> Ownership<H> {
                 known = registry.node(name);
             }
             let Some(node) = known else {
-                return Ok(NodeProcess::Removed);
+                return Ok(Located::Here(NodeProcess::Removed));
             };
             if is_dead(&node) {
-                return Ok(NodeProcess::DeclaredDead(Owner {
+                return Ok(Located::Here(NodeProcess::DeclaredDead(Owner {
                     node: node.id,
                     address: node.address,
                     epoch: None,
-                }));
+                })));
             }
             if let Some(address) = request.reachable_address(&node.id, registry) {
-                return Err(Error::OnOtherNode(Owner {
+                return Ok(Located::At(Owner {
                     node: node.id,
                     address,
                     epoch: None,
@@ -83,17 +83,14 @@ impl<H: SessionHost> Ownership<H> {
 
     /// Finds the node that should serve the requests with this key, by rendezvous hashing. Nodes
     /// may disagree for a moment, and each serves what was forwarded to it.
-    ///
-    /// # Errors
-    /// [`Error::OnOtherNode`] if it is another node.
-    pub fn find_preferred_node(&self, key: &str, request: &RoutedRequest) -> Result<(), Error> {
+    pub fn find_preferred_node(&self, key: &str, request: &RoutedRequest) -> Located<()> {
         let registry = &self.core.registry;
         let identity = &self.core.identity;
         let own = registry.node(&identity.name());
         let Some(own) =
             own.filter(|_| !request.is_forwarded() && !identity.remaining_lease().is_zero())
         else {
-            return Ok(());
+            return Located::Here(());
         };
         // An older node may not know the request.
         let candidates = registry.nodes().into_iter().filter(|node| {
@@ -110,12 +107,12 @@ impl<H: SessionHost> Ownership<H> {
             .max_by_key(weight)
             .filter(|node| node.id != own.id)
         {
-            None => Ok(()),
-            Some(node) => Err(Error::OnOtherNode(Owner {
+            None => Located::Here(()),
+            Some(node) => Located::At(Owner {
                 node: node.id,
                 address: node.address,
                 epoch: None,
-            })),
+            }),
         }
     }
 

@@ -17,6 +17,7 @@ use sluice_runtime::{Admission, Capacity, Deadline, Headroom, Permit, Permits};
 use sluice_types::{ConsumerId, Limit, NodeId, PrincipalName};
 use tracing::Span;
 
+use super::error::NotHere;
 use super::handover::is_node_draining;
 use super::host::SessionHost;
 use super::routed_request::RequestWatch;
@@ -90,7 +91,7 @@ impl<H: SessionHost> SubscribeCall<H> {
 
     /// Refuses the subscribe if the session should start on another node. A forwarded subscribe is
     /// never refused here.
-    pub(super) fn check_placement(&self) -> Result<(), Error> {
+    pub(super) fn check_placement(&self) -> Result<(), NotHere> {
         if self.request.is_forwarded() {
             return Ok(());
         }
@@ -101,7 +102,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             Err(PlacementError::AllFull) => return Err(self.too_many_sessions().into()),
         };
         match self.request.reachable_address(&node, &self.core.registry) {
-            Some(address) => Err(Error::OnOtherNode(Owner {
+            Some(address) => Err(NotHere::At(Owner {
                 node,
                 address,
                 epoch: None,
@@ -130,7 +131,7 @@ impl<H: SessionHost> SubscribeCall<H> {
 
     /// Gets the open files and threads for the session on this node. If there are none, refuses the
     /// subscribe in favour of a node that has not refused it yet.
-    pub(super) async fn admit(&self, partitions: u64) -> Result<Admission, Error> {
+    pub(super) async fn admit(&self, partitions: u64) -> Result<Admission, NotHere> {
         let core = &self.core;
         let request = &self.request;
         let deadline = self.deadline.min(Deadline::after(ADMISSION_TIMEOUT));
@@ -143,7 +144,9 @@ impl<H: SessionHost> SubscribeCall<H> {
             .await
         {
             Ok(admission) => return Ok(admission),
-            Err(_) if request.is_forwarded() => return Err(Error::Misdirected { epoch: None }),
+            Err(_) if request.is_forwarded() => {
+                return Err(Error::Misdirected { epoch: None }.into());
+            }
             Err(limit) => limit,
         };
         let is_usable = |node: &NodeId| !core.identity.is(node) && !request.was_avoided(node);
@@ -151,7 +154,7 @@ impl<H: SessionHost> SubscribeCall<H> {
         let other = node.ok().filter(is_usable).and_then(|node| {
             let address = request.reachable_address(&node, &core.registry)?;
             let epoch = None;
-            Some(Error::OnOtherNode(Owner {
+            Some(NotHere::At(Owner {
                 node,
                 address,
                 epoch,

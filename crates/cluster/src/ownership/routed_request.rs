@@ -162,7 +162,7 @@ impl RoutedRequest {
     }
 
     /// Records that a session was found on this node.
-    pub(super) fn session_found(&mut self, session: SessionView) {
+    pub(crate) fn session_found(&mut self, session: SessionView) {
         self.found = Some(session);
         self.left = None;
     }

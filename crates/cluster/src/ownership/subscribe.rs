@@ -16,6 +16,7 @@ use tracing::Span;
 
 use super::core::{Core, PendingSubscribe, ReconcilePause};
 use super::deletion::RejoinToLeave;
+use super::error::NotHere;
 use super::host::{RunningSession, SessionHost};
 use super::locate::{LocalSession, locate, wait_for_move};
 use super::placement::Turn;
@@ -47,9 +48,9 @@ pub(super) async fn subscribe<H: SessionHost>(
     from: ResumeFrom,
     deadlines: SubscribeDeadlines,
     request: &RoutedRequest,
-) -> Result<SubscribeResult, Error> {
+) -> Result<SubscribeResult, NotHere> {
     if core.is_stopping() {
-        return Err(Error::ShuttingDown);
+        return Err(Error::ShuttingDown.into());
     }
     let span = tracing::info_span!("subscribe", consumer_id = %id, group = %spec.group_id);
     // Dropped together with the future, which closes the channel.
@@ -69,10 +70,10 @@ pub(super) async fn subscribe<H: SessionHost>(
     let work = core.spawn(span, call.run(pending));
     match tokio::time::timeout_at(deadlines.result.instant(), work).await {
         Ok(Ok(response)) => response,
-        Ok(Err(_)) => Err(Error::from(sluice_kafka::Error::Internal(
+        Ok(Err(_)) => Err(NotHere::from(sluice_kafka::Error::Internal(
             "the subscribe panicked".to_owned(),
         ))),
-        Err(_) => Err(Error::OwnerUnavailable),
+        Err(_) => Err(Error::OwnerUnavailable.into()),
     }
 }
 
@@ -119,13 +120,13 @@ pub(super) enum CreateOutcome<H: SessionHost> {
 }
 
 impl<H: SessionHost> SubscribeCall<H> {
-    async fn run(self, pending: PendingSubscribe<H>) -> Result<SubscribeResult, Error> {
+    async fn run(self, pending: PendingSubscribe<H>) -> Result<SubscribeResult, NotHere> {
         let mut known_topics = None;
         let mut found = self.core.registry.lookup(&self.id);
         loop {
             let step = tokio::select! {
                 step = self.step(found, &mut known_topics) => step?,
-                () = pending.wait_for_cancel() => return Err(Error::OwnerUnavailable),
+                () = pending.wait_for_cancel() => return Err(Error::OwnerUnavailable.into()),
             };
             found = match step {
                 SubscribeStep::Joined(subscribed) => return Ok(*subscribed),
@@ -133,9 +134,8 @@ impl<H: SessionHost> SubscribeCall<H> {
                     CreateOutcome::New(session, reconcile_pause) => {
                         // From now on, a delete finds the session in the registry.
                         drop(pending);
-                        return self
-                            .start_session(session, admission, reconcile_pause)
-                            .await;
+                        let starting = self.start_session(session, admission, reconcile_pause);
+                        return Ok(starting.await?);
                     }
                     CreateOutcome::Exists(session) => Some(session),
                     CreateOutcome::NodeRefused => {
@@ -144,7 +144,7 @@ impl<H: SessionHost> SubscribeCall<H> {
                     }
                 },
                 SubscribeStep::Retry if self.deadline.remaining().is_zero() => {
-                    return Err(Error::OwnerUnavailable);
+                    return Err(Error::OwnerUnavailable.into());
                 }
                 SubscribeStep::Retry => self.core.registry.lookup(&self.id),
             };
@@ -156,7 +156,7 @@ impl<H: SessionHost> SubscribeCall<H> {
         &self,
         found: Option<SessionView>,
         known_topics: &mut Option<KnownTopics>,
-    ) -> Result<SubscribeStep, Error> {
+    ) -> Result<SubscribeStep, NotHere> {
         match found {
             Some(session) if session.is_deleting() => {
                 self.wait_until_removed(&session).await?;
@@ -209,15 +209,15 @@ impl<H: SessionHost> SubscribeCall<H> {
     }
 
     /// Waits until the existing session is ready. Returns `None` if it has ended meanwhile.
-    async fn join(&self, session: &SessionView) -> Result<Option<SubscribeResult>, Error> {
+    async fn join(&self, session: &SessionView) -> Result<Option<SubscribeResult>, NotHere> {
         if !self.is_for(session) {
-            return Err(Error::ConsumerExists);
+            return Err(Error::ConsumerExists.into());
         }
         let mut ended_claim = None;
         loop {
             let located = self.locate(ended_claim.as_ref()).await;
             let located: LocalSession<H> = match located {
-                Err(Error::ConsumerNotFound) => return Ok(None),
+                Err(NotHere::Failed(Error::ConsumerNotFound)) => return Ok(None),
                 other => other?,
             };
             if located.session.creation_stamp != session.creation_stamp {
@@ -226,7 +226,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             // The client has disconnected, and may already have subscribed again and be reading.
             // This older subscribe must not change the position.
             if self.client.is_closed() {
-                return Err(Error::OwnerUnavailable);
+                return Err(Error::OwnerUnavailable.into());
             }
             let from = self.from.clone();
             match located
@@ -271,7 +271,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             && session.spec == spec
     }
 
-    async fn locate(&self, ended_claim: Option<&Claim>) -> Result<LocalSession<H>, Error> {
+    async fn locate(&self, ended_claim: Option<&Claim>) -> Result<LocalSession<H>, NotHere> {
         locate(
             &self.core,
             &self.id,

@@ -22,9 +22,9 @@ use tokio::time::{Instant, timeout_at};
 use super::definition::RunningDeletions;
 use super::owning::{Owned, QueueGauges};
 use super::preparation::Preparations;
-use super::{Error, LocateError, QueueAccess, RunningQueue};
+use super::{Error, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
-use crate::operations::AckOnDelivery;
+use crate::operations::{AckOnDelivery, CallError, Located};
 use crate::ownership::{self, Owner, RoutedRequest};
 
 /// The maximum time between two checks while a request waits for an owner.
@@ -64,14 +64,6 @@ pub(super) struct Inner {
 pub struct KnownQueue {
     pub(crate) revision: QueueRevision,
     pub spec: Arc<QueueSpec>,
-}
-
-/// Where a request for a queue is served.
-pub enum QueueLocation {
-    Here(RunningQueue),
-    At(Owner),
-    /// There is no such queue. A linearizable read has confirmed this.
-    Missing,
 }
 
 /// A request for messages.
@@ -239,28 +231,30 @@ impl ClusterQueues {
         Err(Error::NotFound)
     }
 
-    /// Finds where a queue runs. Waits while it is opened, or its owner cannot be reached.
+    /// Finds where a queue runs. Waits while it is opened, or its owner cannot be reached. Returns
+    /// `None` if a linearizable read has confirmed that there is no such queue.
     ///
     /// # Errors
-    /// See [`LocateError`].
+    /// [`CallError::Queue`] if this node cannot open the queue, or no majority can tell whether it exists.
+    /// [`CallError::Session`] if the request was forwarded to a node that is not the owner, or at the deadline.
     pub async fn locate(
         &self,
         name: &QueueName,
         deadline: Deadline,
         request: &RoutedRequest,
-    ) -> Result<QueueLocation, LocateError> {
+    ) -> Result<Option<Located<RunningQueue>>, CallError> {
         let this = &*self.0;
         let mut changes = self.0.owned.changes.subscribe();
         loop {
             let owner = self.owner(name);
             if owner.is_none() && self.is_missing(name).await? {
-                return Ok(QueueLocation::Missing);
+                return Ok(None);
             }
             let mut failure = None;
             // The check may have brought the registry up to date.
             match owner.or_else(|| self.owner(name)).map(|node| node.id) {
                 Some(node) if this.identity.is(&node) => match self.running(name) {
-                    Some(Ok(queue)) => return Ok(QueueLocation::Here(queue)),
+                    Some(Ok(queue)) => return Ok(Some(Located::Here(queue))),
                     Some(Err(error)) => failure = Some(error),
                     None => this.owned.wants_check.notify_one(),
                 },
@@ -271,11 +265,11 @@ impl ClusterQueues {
                     if let Some(address) = request.reachable_address(&node, &this.registry) {
                         // Without an epoch, a node without a majority would not wait for the owner.
                         let epoch = Some(Epoch::FIRST);
-                        return Ok(QueueLocation::At(Owner {
+                        return Ok(Some(Located::At(Owner {
                             node,
                             address,
                             epoch,
-                        }));
+                        })));
                     }
                 }
                 None => {}

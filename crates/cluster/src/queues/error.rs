@@ -44,17 +44,6 @@ pub enum Error {
     OutcomeUnknown,
 }
 
-/// The reason why a request has found no node that serves its queue.
-#[derive(Debug, thiserror::Error)]
-pub enum LocateError {
-    /// This node cannot open the queue, or no majority can tell whether it exists.
-    #[error(transparent)]
-    Queue(#[from] Error),
-    /// The request was forwarded to a node that is not the owner, or its deadline has passed.
-    #[error(transparent)]
-    Routing(#[from] crate::ownership::Error),
-}
-
 impl From<sluice_kafka::Error> for Error {
     fn from(error: sluice_kafka::Error) -> Self {
         Self::Queue(error.into())

@@ -22,9 +22,9 @@ mod preparation;
 mod rights;
 mod running;
 
-pub use cluster_queues::{ClusterQueues, KnownQueue, QueueLocation, QueueResponse, Receive};
+pub use cluster_queues::{ClusterQueues, KnownQueue, QueueResponse, Receive};
 pub use definition::{PutMode, QueueTemplate};
-pub use error::{Error, LocateError};
+pub use error::Error;
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery};
 pub use rights::{QueueAccess, configure_rights, push_rights};

@@ -20,7 +20,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct CapacityQuery(QueueName);
 
 impl PeerCall for CapacityQuery {
-    const PATH: &'static str = "/calls/queue-capacity";
+    const NAME: &'static str = "queue-capacity";
 
     type Response = QueueCapacity;
 }

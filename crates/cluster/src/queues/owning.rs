@@ -45,7 +45,7 @@ pub type QueueStatuses = BTreeMap<QueueName, QueueStatus>;
 pub struct StatusQuery(pub Option<QueueName>);
 
 impl PeerCall for StatusQuery {
-    const PATH: &'static str = "/calls/queues";
+    const NAME: &'static str = "queues";
 
     type Response = QueueStatuses;
 }

@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use sluice_access_rules::Caller;
 use sluice_actors::{ResumeFrom, SessionError};
 use sluice_cluster::operations::{
-    Applied, Attempt, CallError, Effect, PeerError, PeerResponse, RequestTimes, RoutedOperation,
-    TargetGone, TimeLimit, route,
+    Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Located, OwnerCall,
+    PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
 };
-use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest, SessionLeft};
+use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest};
 use sluice_raft::SessionView;
 use sluice_types::{ConsumerId, Epoch, Limit, SessionSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{TICK, now};
-use crate::network::{ConnectionError, call, network, number_at};
+use crate::network::{ConnectionError, Link, call, network, number_at};
 use crate::node::Node;
 use crate::session::Host;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) id: ConsumerId,
     pub(crate) kind: Kind,
@@ -30,7 +32,7 @@ pub(crate) struct Request {
     pub(crate) timeout: Duration,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// Returns the creation stamp.
     Subscribe(Box<SessionSpec>),
@@ -38,7 +40,7 @@ pub(crate) enum Kind {
     Delete,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     Poll {
         after: i64,
@@ -56,7 +58,7 @@ pub(crate) enum Action {
     Assign,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Failure {
     NotFound,
     Misdirected(Option<Epoch>),
@@ -127,20 +129,22 @@ async fn serve(node: &Node, request: Request, is_forwarded: bool, elapsed: Durat
     let began = now();
     let received_at = Instant::now() - elapsed;
     let times = RequestTimes::new(received_at, Some(request.timeout), TimeLimit::Default);
-    let mut routed = if is_forwarded {
-        RoutedRequest::from_other_node(Caller::UNRESTRICTED)
-    } else {
-        RoutedRequest::from_client(Caller::UNRESTRICTED)
-    };
-    let operation = Operation {
-        node,
-        request: &request,
+    let mut call = Call {
         times,
-        routed: &mut routed,
+        ..Call::new(Caller::UNRESTRICTED, None)
     };
-    let response = match route(&node.ownership, request.effect, times, operation).await {
-        Ok(response) => response,
+    if is_forwarded {
+        call.routed = RoutedRequest::from_other_node(Caller::UNRESTRICTED);
+    }
+    let addressed = Addressed {
+        to: request.clone(),
+        arguments: Serve(request.effect),
+    };
+    let peers = Link(node.number);
+    let response = match route(&node.ownership, &peers, node, &mut call, &addressed).await {
+        Ok(output) => Ok(output),
         Err(CallError::Session(error)) => Err(error.into()),
+        Err(CallError::Coded(error)) => Err(serde_json::from_str(&error.code).unwrap()),
         Err(CallError::TimedOut) => Err(Failure::Unavailable),
         Err(CallError::OutcomeUnknown) => Err(Failure::OutcomeUnknown),
         Err(error) => panic!("no request may end with {error:?}"),
@@ -148,98 +152,126 @@ async fn serve(node: &Node, request: Request, is_forwarded: bool, elapsed: Durat
     let is_in_time = now() <= began + request.timeout + TICK || network().last_freeze >= began;
     assert!(is_in_time, "{request:?} has exceeded its deadline");
     match response {
-        Err(failure) if routed.may_be_applied && failure.applied().is_temporary_refusal() => {
+        Err(failure) if call.routed.may_be_applied && failure.applied().is_temporary_refusal() => {
             Err(Failure::OutcomeUnknown)
         }
         response => response,
     }
 }
 
-struct Operation<'a> {
-    node: &'a Node,
-    request: &'a Request,
-    times: RequestTimes,
-    routed: &'a mut RoutedRequest,
-}
-
-enum Target {
+pub(crate) enum Target {
     Subscribed(u64),
     Running(LocalSession<Host>, Action),
     ToDelete(SessionView),
 }
 
-impl RoutedOperation for Operation<'_> {
+impl Recipient for Request {
+    type Node = Node;
     type Target = Target;
-    type Output = Response;
 
-    fn routed(&mut self) -> &mut RoutedRequest {
-        self.routed
+    fn consumer_id(&self) -> Option<&ConsumerId> {
+        Some(&self.id)
     }
 
-    fn consumer_id(&self) -> Option<ConsumerId> {
-        Some(self.request.id.clone())
-    }
-
-    async fn find_target(&mut self) -> Result<Target, Error> {
-        let ownership = &self.node.ownership;
-        let id = &self.request.id;
-        let deadline = self.times.work_deadline;
-        let routed = &mut *self.routed;
-        Ok(match &self.request.kind {
+    async fn locate(&self, node: &Node, call: &mut Call<'_>) -> Result<Located<Target>, CallError> {
+        let ownership = &node.ownership;
+        let id = &self.id;
+        let deadline = call.deadline();
+        let routed = &mut call.routed;
+        Ok(match &self.kind {
             Kind::Subscribe(spec) => {
                 let spec = *spec.clone();
                 let from = ResumeFrom::Position;
-                let deadlines = self.times.subscribe_deadlines();
+                let deadlines = call.times.subscribe_deadlines();
                 let subscribing = ownership.subscribe(id.clone(), spec, from, deadlines, routed);
-                Target::Subscribed(subscribing.await?.cursor.parse().unwrap())
+                subscribing
+                    .await?
+                    .map(|it| Target::Subscribed(it.cursor.parse().unwrap()))
             }
             Kind::Use(action) => {
-                Target::Running(ownership.find_session(id, deadline, routed).await?, *action)
+                let located = ownership.find_session(id, deadline, routed).await?;
+                located.map(|session| Target::Running(session, *action))
             }
-            Kind::Delete => Target::ToDelete(ownership.find_to_delete(id, deadline, routed).await?),
+            Kind::Delete => ownership
+                .find_to_delete(id, deadline, routed)
+                .await?
+                .map(Target::ToDelete),
         })
     }
+}
 
-    async fn run(&self, target: &Target) -> Result<Response, TargetGone> {
-        let deadline = self.times.work_deadline;
-        let result = match target {
-            Target::Subscribed(stamp) => Ok(stamp.cast_signed()),
-            Target::Running(session, action) => {
-                let result = session.handle().act(*action, deadline).await;
-                if let Some(how) = result.as_ref().err().and_then(SessionLeft::from_error) {
-                    return Err(TargetGone::SessionLeft(how));
-                }
-                result.map_err(Error::from)
-            }
-            Target::ToDelete(session) => {
-                let ownership = &self.node.ownership;
-                let reason = DeleteReason::Requested;
-                let deleting = ownership.delete_session(session.clone(), reason, deadline);
-                deleting.await.map(|()| 0)
-            }
-        };
-        Ok(result.map_err(Failure::from))
+/// The call to serve a [`Request`].
+#[derive(Serialize, Deserialize)]
+struct Serve(Effect);
+
+impl OwnerCall for Serve {
+    const NAME: &'static str = "serve";
+
+    type To = Request;
+    type Output = i64;
+
+    fn effect(&self) -> Effect {
+        self.0
     }
 
-    async fn send(
+    async fn run(&self, here: Here<'_, Request>) -> Result<i64, CallError> {
+        let deadline = here.call.deadline();
+        match here.target {
+            Target::Subscribed(stamp) => Ok(stamp.cast_signed()),
+            Target::Running(session, action) => Ok(session.handle().act(*action, deadline).await?),
+            Target::ToDelete(session) => {
+                let ownership = &here.node.ownership;
+                let reason = DeleteReason::Requested;
+                ownership
+                    .delete_session(session.clone(), reason, deadline)
+                    .await?;
+                Ok(0)
+            }
+        }
+    }
+}
+
+/// Converts a value as the transport between nodes does.
+fn through_json<T: DeserializeOwned>(value: &impl Serialize) -> T {
+    serde_json::from_slice(&serde_json::to_vec(value).unwrap()).unwrap()
+}
+
+impl Peers for Link {
+    async fn ask<C: PeerCall>(
         &self,
+        _: &sluice_raft::Node,
+        _: &C,
+        _: Instant,
+    ) -> Option<C::Response> {
+        unreachable!("simulated nodes send no queries")
+    }
+
+    async fn forward<C: OwnerCall>(
+        &self,
+        call: &Call<'_>,
+        addressed: &Addressed<C>,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<Response>, PeerError> {
-        assert!(!self.routed.is_forwarded(), "a request is forwarded twice");
-        let from = self.node.number;
+    ) -> Result<PeerResponse<C::Output>, PeerError> {
+        assert!(!call.routed.is_forwarded(), "a request is forwarded twice");
         let to = number_at(attempt.owner.address.as_str());
-        let elapsed = self.times.received_at.elapsed();
+        let request = through_json(&addressed.to);
+        let elapsed = call.times.received_at.elapsed();
         let response = tokio::select! {
-            response = send(Some(from), to, self.request.clone(), elapsed) => response,
+            response = send(Some(self.0), to, request, elapsed) => response,
             error = attempt.give_up => return Err(error),
-            () = sleep_until(self.times.remote_deadline) => return Err(PeerError::TimedOut),
+            () = sleep_until(call.times.remote_deadline) => return Err(PeerError::TimedOut),
         };
         match response {
+            Ok(Ok(output)) => Ok(PeerResponse::Served(Ok(through_json(&output)))),
             Ok(Err(Failure::Misdirected(epoch))) => Ok(PeerResponse::Misdirected(epoch)),
-            Ok(response) => {
-                let applied = response.err().map(Failure::applied);
-                Ok(PeerResponse::Responded(response, applied))
-            }
+            Ok(Err(failure)) => Ok(PeerResponse::Served(Err(CodedError {
+                code: serde_json::to_string(&failure).unwrap().into(),
+                detail: "".into(),
+                members: serde_json::Map::new(),
+                applied: failure.applied(),
+                cause: None,
+                is_logged: true,
+            }))),
             Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
             Err(ConnectionError::Reset) => Err(PeerError::ConnectionLost("reset".to_owned())),
         }

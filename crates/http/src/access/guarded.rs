@@ -1,14 +1,14 @@
 //! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
-use sluice_access_rules::RequiredRights;
+use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::Admin;
-use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Producers, TopicTail};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, ReadFilter, TopicName};
 
 use crate::error::Problem;
 use crate::request::context::RequestContext;
+use crate::state::AppState;
 
 /// The largest body of a produce request whose caller may write to no topic. The request is refused
 /// anyway, but the error names the topic, which can be in the body.
@@ -22,15 +22,6 @@ impl RequestContext {
     /// unless [`required_rights`](crate::routing::Input::required_rights) leaves out the topic.
     pub fn producers(&self, topic: &TopicName) -> Result<&Producers, Problem> {
         let allowed = self.state().guarded.producers(self.caller(), topic);
-        allowed.ok_or_else(topic_left_out)
-    }
-
-    /// Returns the transactions of the node, to write to these topics.
-    ///
-    /// # Errors
-    /// Like [`producers`](Self::producers).
-    pub fn transactions(&self, topics: &[&TopicName]) -> Result<&Transactions, Problem> {
-        let allowed = self.state().guarded.transactions(self.caller(), topics);
         allowed.ok_or_else(topic_left_out)
     }
 
@@ -70,12 +61,14 @@ impl RequestContext {
             deadline: self.times().work_deadline,
         }
     }
+}
 
+impl AppState {
     /// Returns the size of the largest body with records that this caller can send. Callers that
     /// may write to no topic must not use up the memory of those that may.
-    pub(crate) fn max_records_bytes(&self) -> usize {
-        let limit = self.state().config.limits.body_bytes;
-        if self.caller().can_write_any() {
+    pub(crate) fn max_records_bytes(&self, caller: &Caller) -> usize {
+        let limit = self.config.limits.body_bytes;
+        if caller.can_write_any() {
             limit
         } else {
             limit.min(MAX_REFUSED_BYTES)
@@ -92,14 +85,12 @@ mod tests {
     use actix_web::http::Method;
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
-    use sluice_access_rules::Caller;
     use sluice_cluster::ownership::RoutedRequest;
     use tokio::time::Instant;
 
     use super::*;
     use crate::reply::Reply;
     use crate::route::Route;
-    use crate::state::AppState;
 
     static ROUTE: Route = Route::for_tests(Method::POST, "/", |_| {
         Box::pin(async { Ok(Reply::no_content()) })
@@ -132,7 +123,8 @@ mod tests {
     #[actix_web::test]
     async fn only_callers_that_may_write_can_send_large_bodies() {
         let limits = ["write = [\"invoices\"]", "read = [\"*\"]"]
-            .map(|rights| request_of(rights).max_records_bytes());
+            .map(|rights| Caller::for_tests("billing", rights))
+            .map(|caller| AppState::for_tests().max_records_bytes(&caller));
         assert_eq!(
             limits,
             [

@@ -138,12 +138,10 @@ impl From<ownership::Error> for Problem {
                 "This consumer_id is taken by a consumer with another specification or of another principal: choose another id, or delete that consumer first if it is yours.",
             ),
             // Where a request can be forwarded, that happens instead of this error.
-            Error::OwnerUnavailable | Error::OnOtherNode(_) | Error::Misdirected { .. } => {
-                Self::new(
-                    Code::OwnerUnavailable,
-                    "The consumer is being restarted or moved; try again.",
-                )
-            }
+            Error::OwnerUnavailable | Error::Misdirected { .. } => Self::new(
+                Code::OwnerUnavailable,
+                "The consumer is being restarted or moved; try again.",
+            ),
             Error::NoQuorum => no_quorum(),
             Error::ShuttingDown => shutting_down(),
         }

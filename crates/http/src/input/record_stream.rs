@@ -29,7 +29,7 @@ impl RecordStream {
     pub fn new(mut request: RequestContext) -> Result<Self, Problem> {
         check_content_type(request.headers(), request.dialect)?;
         // A stream is mostly idle, and reads no further records while it writes.
-        request.open = None;
+        request.gate.open = None;
         let access_end = request.access_end(&RequiredRights::default());
         let stopping = request.state().streams.wait_for_end();
         let end = async move {

@@ -21,14 +21,16 @@ mod turns;
 mod windows;
 
 use std::future::pending;
+use std::mem;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::EXPECT;
-use sluice_access_rules::RequiredRights;
-use sluice_cluster::operations::CallError;
+use sluice_access_rules::{Caller, RequiredRights};
+pub use sluice_cluster::operations::Work;
+use sluice_cluster::operations::{Call, CallError, RequestTimes};
 use sluice_monitor::{Activity, Flow};
-use sluice_types::{Limit, TopicName};
+use sluice_types::{ConsumerId, Limit, TopicName};
 use tokio::time::{Instant, sleep};
 
 use self::turns::Decision;
@@ -39,7 +41,8 @@ use crate::error::{Code, Problem};
 use crate::input::body::discard_rest;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
-use crate::route::{PortKind, RouteAccess, WhenBusy};
+use crate::route::WhenBusy;
+use crate::state::AppState;
 
 /// The most requests in a short queue. A few clients cannot overload a node, however slow it is.
 const SHORT_LENGTH: usize = 64;
@@ -54,117 +57,193 @@ const DRAINED_AFTER: Duration = Duration::from_secs(2);
 /// Waiting costs no CPU time, while an earlier refusal would bring its client back earlier.
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
-/// The relation of a request to the earlier ones of its client, for a busy node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
-    /// It only begins something. If it is refused, its handler is not called.
-    New,
-    /// It also acknowledges, commits or renews, and gets its turn earlier. If it is refused, its
-    /// handler must do only that, and return the
-    /// [`refusal`](sluice_cluster::ownership::RoutedRequest::refusal).
-    Continued,
+/// The passage of a client's request, or of another node's call, through a busy node.
+pub(crate) struct Gate {
+    when_busy: WhenBusy,
+    /// Whether the request has a permit on its port, or the limit that leaves none.
+    pub permit: Result<(), Limit>,
+    has_had_turn: bool,
+    /// Set while it counts in the window of its flow.
+    pub open: Option<OpenRequest>,
+    /// `None` for a call of another node.
+    pub connection: Option<SendState>,
+}
+
+/// A request that needs a turn.
+pub(crate) struct Applicant<'a> {
+    pub state: &'a AppState,
+    pub caller: &'a Caller,
+    pub times: &'a RequestTimes,
+    pub work: Work,
+    pub required: &'a RequiredRights<'a>,
+    pub session: Option<&'a ConsumerId>,
+    /// The topic in its path, or an empty text.
+    pub named_topic: &'a str,
 }
 
 impl RequestContext {
     /// Lets a request that writes records wait for its turn before it is parsed, because parsing is
     /// much of its cost. Does nothing for other requests, or if only the body names the topic.
     pub(crate) async fn take_turn_to_parse(&mut self) -> Result<(), Problem> {
-        if self.activity() != Activity::Write || self.path_param("topic").is_empty() {
+        if self.gate.activity() != Activity::Write || self.path_param("topic").is_empty() {
             return Ok(());
         }
         let taken = self.take_turn(Work::New, &RequiredRights::default()).await;
         // An unread body would close the connection, and a new one costs more than the refusal.
         if taken.is_err() && !self.headers().contains_key(EXPECT) {
-            discard_rest(&mut self.take_payload(), self.max_records_bytes()).await;
+            let limit = self.state().max_records_bytes(self.caller());
+            discard_rest(&mut self.take_payload(), limit).await;
         }
         taken
     }
 
-    /// Waits until this thread has time for the request, unless it has had its turn. If the client
-    /// has left, this never returns.
-    ///
-    /// # Errors
-    /// 429 if new work has no permit on its port, or has waited too long. 504 at the deadline.
+    /// Waits for the turn of the request: see [`Gate::take_turn`].
     pub(crate) async fn take_turn(
         &mut self,
         work: Work,
         required: &RequiredRights<'_>,
     ) -> Result<(), Problem> {
-        if let Err(limit) = self.permit
-            && !self.route.is_acknowledgement()
-        {
-            return self.refuse(work, limit);
+        let mut gate = mem::replace(&mut self.gate, Gate::new(WhenBusy::Serve));
+        let session = self.consumer_id();
+        let applicant = Applicant {
+            state: self.state(),
+            caller: self.caller(),
+            times: self.times(),
+            work,
+            required,
+            session: session.as_ref(),
+            named_topic: self.path_param("topic"),
+        };
+        let taken = gate.take_turn(&applicant).await;
+        self.gate = gate;
+        if let Some(limit) = taken? {
+            self.routed_mut().refusal = Some(limit);
         }
-        if !self.is_refusable() {
-            return Ok(());
+        Ok(())
+    }
+
+    /// Tells the window of the request's flow how the request has ended.
+    pub fn leave_window(&mut self, result: &Result<Reply, Problem>) {
+        match result {
+            // Its records are not written yet.
+            Ok(reply) if reply.status() == StatusCode::ACCEPTED => self.gate.leave_inconclusive(),
+            Ok(reply) => self.gate.leave_window(reply.code),
+            Err(problem) => self.gate.leave_window(Some(problem.code)),
+        }
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(when_busy: WhenBusy) -> Self {
+        Self {
+            when_busy,
+            permit: Ok(()),
+            has_had_turn: false,
+            open: None,
+            connection: None,
+        }
+    }
+
+    /// Lets the request begin without a turn. It still needs its permit.
+    pub(crate) fn never_wait(&mut self) {
+        if let WhenBusy::Refuse(_) = self.when_busy {
+            self.when_busy = WhenBusy::Serve;
+        }
+    }
+
+    /// Waits until this thread has time for the request, unless it has had its turn. If the client
+    /// has left, this never returns. Returns the limit at which [`Work::Continued`] is refused.
+    ///
+    /// # Errors
+    /// 429 if new work has no permit on its port, or has waited too long. 504 at the deadline.
+    pub(crate) async fn take_turn(
+        &mut self,
+        applicant: &Applicant<'_>,
+    ) -> Result<Option<Limit>, Problem> {
+        if let Err(limit) = self.permit
+            && self.when_busy != WhenBusy::Acknowledge
+        {
+            return applicant.refuse(limit);
+        }
+        if !matches!(self.when_busy, WhenBusy::Refuse(_)) {
+            return Ok(None);
         }
         self.stop_if_client_has_left().await;
-        let has_had_turn = std::mem::replace(&mut self.has_had_turn, true);
-        if has_had_turn || self.routed().refusal.is_some() {
-            return Ok(());
+        if mem::replace(&mut self.has_had_turn, true) {
+            return Ok(None);
         }
-        if work == Work::New {
-            self.enter_window(required).await?;
+        if applicant.work == Work::New {
+            self.enter_window(applicant).await?;
         }
         if turns::try_take() {
-            return Ok(());
+            return Ok(None);
         }
         // Boxed, because the future would enlarge that of every request.
-        match Box::pin(self.wait_for_turn(work, required)).await {
+        match Box::pin(self.wait_for_turn(applicant)).await {
             Decision::Begin => {
                 if let Some(open) = &mut self.open {
                     open.begin_work();
                 }
-                Ok(())
+                Ok(None)
             }
             Decision::Refuse => {
                 if let Some(open) = self.open.take() {
                     open.end(Ending::Refused(Congestion::ThisNode));
                 }
-                self.refuse(work, Limit::QueueingDelay)
+                applicant.refuse(Limit::QueueingDelay)
             }
             Decision::Expire => Err(CallError::TimedOut.into()),
         }
     }
 
-    async fn enter_window(&mut self, required: &RequiredRights<'_>) -> Result<(), Problem> {
-        match self.state().windows.open(self.flow(required)) {
+    async fn enter_window(&mut self, applicant: &Applicant<'_>) -> Result<(), Problem> {
+        match applicant
+            .state
+            .windows
+            .open(applicant.flow(self.activity()))
+        {
             Ok(open) => {
                 self.open = Some(open);
                 return Ok(());
             }
             Err(Congestion::ThisNode) => {
-                let overload = &self.state().monitor.overload;
-                overload.count_refusal(self.flow(required));
+                let overload = &applicant.state.monitor.overload;
+                overload.count_refusal(applicant.flow(self.activity()));
             }
             // The alert is that of the owner.
             Err(Congestion::Owner) => {}
         }
-        let times = self.times();
+        let times = applicant.times;
         let rest = MAX_DELAY.saturating_sub(times.received_at.elapsed());
         sleep(rest.min(times.work_deadline.remaining() / 2)).await;
         Err(Limit::QueueingDelay.into())
     }
 
+    /// Reports the time in which a call has waited in its recipient only for other calls.
+    pub(crate) fn report_delay_of(&self, call: &Call<'_>) {
+        if let Some(delay) = call.queueing_delay.get() {
+            self.report_queueing_delay(*delay);
+        }
+    }
+
     /// Reports a time in which the request has waited only for other requests.
-    pub fn report_queueing_delay(&self, delay: Duration) {
+    fn report_queueing_delay(&self, delay: Duration) {
         if let Some(open) = &self.open {
             open.report_delay(delay);
         }
     }
 
-    /// Tells the window of the request's flow how the request has ended.
-    pub fn leave_window(&mut self, result: &Result<Reply, Problem>) {
+    /// Leaves the window of the request's flow without a sign of how busy the node is.
+    pub(crate) fn leave_inconclusive(&mut self) {
+        if let Some(open) = self.open.take() {
+            open.end(Ending::Inconclusive);
+        }
+    }
+
+    /// Tells the window of the request's flow with which error the request has ended, if any.
+    pub(crate) fn leave_window(&mut self, code: Option<Code>) {
         let Some(open) = self.open.take() else {
             return;
-        };
-        let code = match result {
-            // Its records are not written yet.
-            Ok(reply) if reply.status() == StatusCode::ACCEPTED => {
-                return open.end(Ending::Inconclusive);
-            }
-            Ok(reply) => reply.code,
-            Err(problem) => Some(problem.code),
         };
         open.end(match code {
             None => Ending::Served,
@@ -173,20 +252,13 @@ impl RequestContext {
         });
     }
 
-    fn refuse(&mut self, work: Work, limit: Limit) -> Result<(), Problem> {
-        if work == Work::New {
-            return Err(limit.into());
-        }
-        self.routed_mut().refusal = Some(limit);
-        Ok(())
-    }
-
-    async fn wait_for_turn(&self, work: Work, required: &RequiredRights<'_>) -> Decision {
-        let flow = self.flow(required);
+    async fn wait_for_turn(&self, applicant: &Applicant<'_>) -> Decision {
+        let flow = applicant.flow(self.activity());
         let arrived_at = Instant::now();
-        let decision = turns::wait(flow.clone(), work, self.times().work_deadline).await;
+        let decision =
+            turns::wait(flow.clone(), applicant.work, applicant.times.work_deadline).await;
         self.stop_if_client_has_left().await;
-        let overload = &self.state().monitor.overload;
+        let overload = &applicant.state.monitor.overload;
         let waited = arrived_at.elapsed();
         overload.observe_wait(waited);
         self.report_queueing_delay(waited);
@@ -204,45 +276,49 @@ impl RequestContext {
         }
     }
 
-    fn is_refusable(&self) -> bool {
-        matches!(self.route.when_busy, WhenBusy::Refuse(_))
-            && self.port == PortKind::Client
-            && self.route.access != RouteAccess::Public
-    }
-
     fn activity(&self) -> Activity {
-        match self.route.when_busy {
+        match self.when_busy {
             WhenBusy::Refuse(activity) => activity,
             WhenBusy::Serve | WhenBusy::Acknowledge => Activity::Other,
         }
     }
+}
 
-    fn flow(&self, required: &RequiredRights<'_>) -> Flow {
-        let activity = self.activity();
+impl Applicant<'_> {
+    fn refuse(&self, limit: Limit) -> Result<Option<Limit>, Problem> {
+        match self.work {
+            Work::New => Err(limit.into()),
+            Work::Continued => Ok(Some(limit)),
+        }
+    }
+
+    fn flow(&self, activity: Activity) -> Flow {
+        let required = self.required;
         let target = match activity {
             Activity::Receive => required.group_or_queue().map(|queue| queue.as_str().into()),
-            _ => self.main_topic(required).map(|topic| topic.as_str().into()),
+            _ => self.main_topic().map(|topic| topic.as_str().into()),
         };
         let group = match activity {
             Activity::Poll => required.group.cloned(),
             _ => None,
         };
         Flow {
-            principal: self.caller().sharing_principal().cloned(),
+            principal: self.caller.sharing_principal().cloned(),
             activity,
             target,
             group,
         }
     }
 
-    fn main_topic(&self, required: &RequiredRights<'_>) -> Option<TopicName> {
+    fn main_topic(&self) -> Option<TopicName> {
+        let required = self.required;
         if let Some(&topic) = required.write.first().or(required.read.first()) {
             return Some(topic.clone());
         }
-        if let Some(id) = self.consumer_id() {
-            let (topics, _) = self.state().ownership.topics_of(&id)?;
+        if let Some(id) = self.session {
+            let (topics, _) = self.state.ownership.topics_of(id)?;
             return topics.into_iter().next();
         }
-        self.path_param("topic").parse().ok()
+        self.named_topic.parse().ok()
     }
 }

@@ -7,7 +7,7 @@ use crate::error::{Code, Problem};
 
 /// Decodes arguments that this node understands completely. An unknown field could be a condition or
 /// a filter, and without it the node would confirm something that the client has not asked for.
-pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
+pub(super) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
     decode_strictly(json).map_err(|error| {
         let detail = format!(
             "The node that must serve this request does not know it in this form ({error}): send it again when all nodes run the same version."

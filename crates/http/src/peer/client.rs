@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{
-    AckOnDelivery, Attempt, Call, CodedError, PeerCall, PeerError, PeerResponse, PeerResult, Peers,
+    AckOnDelivery, Addressed, Attempt, Call, CodedError, OwnerCall, PeerCall, PeerError,
+    PeerResponse, Peers, Recipient,
 };
 use sluice_cluster::ownership::Owner;
 use sluice_config::ClusterSettings;
@@ -21,11 +23,10 @@ use sluice_types::NodeId;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::heads::{CallHead, InputHead, ResponseHead, encode};
+use super::heads::{CallHead, ResponseHead, ServedHead, encode};
 use super::resolver::own_report;
 use super::{ForwardMetrics, PeerResolver, credentials, peer_error};
-use crate::error::Code;
-use crate::reply::Reply;
+use crate::error::Problem;
 use crate::tls::PeerConnector;
 
 /// How long a response waits at its owner if this node has no memory for it.
@@ -45,23 +46,12 @@ pub struct PeerClient {
     metrics: ForwardMetrics,
 }
 
-/// A call on behalf of a client.
-#[derive(Debug)]
-pub(crate) struct OutgoingCall {
-    pub method: &'static str,
-    pub route: &'static str,
-    pub input: Option<InputHead>,
-    pub body: Vec<Bytes>,
-    /// Whether the call fails at once if the node was silent recently.
-    pub avoids_silent_node: bool,
-}
-
 /// A request to a node for the fingerprint of its access rules.
 #[derive(Serialize, Deserialize)]
 pub struct AccessRulesQuery;
 
 impl PeerCall for AccessRulesQuery {
-    const PATH: &'static str = "/calls/access-rules";
+    const NAME: &'static str = "access-rules";
 
     type Response = String;
 }
@@ -104,32 +94,14 @@ impl PeerClient {
     }
 
     /// Makes a call and receives the complete response. Dropping the future cancels the call.
-    pub(crate) async fn send(
+    async fn exchange<C: OwnerCall>(
         &self,
         call: &Call<'_>,
-        outgoing: OutgoingCall,
-        attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<Reply>, PeerError> {
-        let sending = pin!(self.exchange(call, outgoing, attempt.owner, attempt.wants_one_record));
-        let responded = tokio::select! {
-            biased;
-            responded = timeout_at(call.times.remote_deadline, sending) => {
-                responded.unwrap_or(Err(PeerError::TimedOut))
-            }
-            error = attempt.give_up => Err(error),
-        };
-        self.metrics.count(&responded);
-        responded
-    }
-
-    async fn exchange(
-        &self,
-        call: &Call<'_>,
-        outgoing: OutgoingCall,
+        addressed: &Addressed<C>,
         owner: &Owner,
         wants_one_record: bool,
-    ) -> Result<PeerResponse<Reply>, PeerError> {
-        if outgoing.avoids_silent_node && self.was_silent(&owner.node) {
+    ) -> Result<PeerResponse<C::Output>, PeerError> {
+        if <C::To>::ANY_NODE_CAN_SERVE && self.was_silent(&owner.node) {
             return Err(peer_error(CallError::NotSent(Failure::Silent)));
         }
         let started_at = Instant::now();
@@ -142,27 +114,29 @@ impl PeerClient {
         } else {
             budget.max_response_bytes()
         };
-        let mut head = CallHead::of_client(outgoing.route, owner.node.incarnation, call);
-        head.method = outgoing.method.into();
-        head.input = outgoing.input;
+        let mut head = CallHead::of_client(C::NAME, owner.node.incarnation, call);
         head.max_response_bytes = Some(max_bytes);
-        let response = connection.call(&encode(&head), outgoing.body).await;
+        let mut body = encode_arguments(addressed)?;
+        body.extend(call.attached.map(|records| records.json.clone()));
+        let response = connection.call(&encode(&head), body).await;
         let response = response.map_err(failed)?;
         let served = match decode_head(&response)? {
             ResponseHead::Served(served) => served,
             ResponseHead::Misdirected(epoch) => return Ok(PeerResponse::Misdirected(epoch)),
         };
         let held = reserve_memory(&budget, &response, max_bytes).await?;
-        let (body, ack) = response.read().await.map_err(failed)?;
+        let (mut body, ack) = response.read().await.map_err(failed)?;
         let owner_time = Duration::from_micros(served.served_micros);
         let added_time = started_at.elapsed().saturating_sub(owner_time);
         self.metrics.observe_added_time(added_time);
-        let mut reply = Reply::from_peer(served, body);
-        if let Some(ack) = ack {
-            reply = reply.with_ack(RemoteAck { ack, _held: held });
+        let mut result = take_result(&served, &mut body);
+        if let Some(payload) = result.as_mut().ok().and_then(C::payload) {
+            payload.json = vec![body];
+            if let Some(ack) = ack {
+                payload.ack = Some(Box::new(RemoteAck { ack, _held: held }));
+            }
         }
-        let applied = reply.code.map(Code::applied);
-        Ok(PeerResponse::Responded(reply, applied))
+        Ok(PeerResponse::Served(result))
     }
 
     fn note_failure(&self, node: &NodeId, error: CallError) -> PeerError {
@@ -181,13 +155,18 @@ impl PeerClient {
     }
 }
 
-impl OutgoingCall {
-    pub(crate) fn encode_arguments(arguments: &impl Serialize) -> Result<Vec<Bytes>, PeerError> {
-        match serde_json::to_vec(arguments) {
-            Ok(json) => Ok(vec![json.into()]),
-            Err(error) => Err(PeerError::Unreachable(error.to_string())),
-        }
+fn encode_arguments(arguments: &impl Serialize) -> Result<Vec<Bytes>, PeerError> {
+    match serde_json::to_vec(arguments) {
+        Ok(json) => Ok(vec![json.into()]),
+        Err(error) => Err(PeerError::Unreachable(error.to_string())),
     }
+}
+
+/// Takes the result of a call from the body of its response, and leaves the payload.
+fn take_result<T: DeserializeOwned>(head: &ServedHead, body: &mut Bytes) -> Result<T, CodedError> {
+    let json = body.split_to(head.result_bytes.min(body.len()));
+    serde_json::from_slice::<Result<T, CodedError>>(&json)
+        .map_err(|error| Problem::internal(format!("cannot read a response: {error}")))?
 }
 
 fn decode_head(response: &Response) -> Result<ResponseHead, PeerError> {
@@ -217,36 +196,37 @@ impl Peers for PeerClient {
         arguments: &C,
         deadline: Instant,
     ) -> Option<C::Response> {
-        let body = OutgoingCall::encode_arguments(arguments).ok()?;
+        let body = encode_arguments(arguments).ok()?;
         let asking = async {
             let connecting = self.client.connect(node.address.as_str(), Lane::Node);
             let connection = connecting.await.ok()?;
-            let mut head = CallHead::of_node(C::PATH, node.id.incarnation, deadline);
+            let mut head = CallHead::of_node(C::NAME, node.id.incarnation, deadline);
             head.reported_ip.clone_from(&self.reported_ip);
             let response = connection.call(&encode(&head), body).await.ok()?;
             let ResponseHead::Served(served) = decode_head(&response).ok()? else {
                 return None;
             };
-            let (body, _) = response.read().await.ok()?;
-            Some(Reply::from_peer(served, body).into_returned().ok()?.value)
+            let (mut body, _) = response.read().await.ok()?;
+            take_result(&served, &mut body).ok()
         };
         timeout_at(deadline, asking).await.ok()?
     }
 
-    async fn forward<C: PeerCall>(
+    async fn forward<C: OwnerCall>(
         &self,
         call: &Call<'_>,
-        arguments: &C,
+        addressed: &Addressed<C>,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
-    ) -> Result<PeerResponse<PeerResult<C>>, PeerError> {
-        let outgoing = OutgoingCall {
-            method: "POST",
-            route: C::PATH,
-            input: None,
-            body: OutgoingCall::encode_arguments(arguments)?,
-            avoids_silent_node: false,
+    ) -> Result<PeerResponse<C::Output>, PeerError> {
+        let sending = pin!(self.exchange(call, addressed, attempt.owner, attempt.wants_one_record));
+        let responded = tokio::select! {
+            biased;
+            responded = timeout_at(call.times.remote_deadline, sending) => {
+                responded.unwrap_or(Err(PeerError::TimedOut))
+            }
+            error = attempt.give_up => Err(error),
         };
-        let responded = self.send(call, outgoing, attempt).await?;
-        Ok(responded.map(|reply| reply.into_returned().map_err(CodedError::from)))
+        self.metrics.count(&responded);
+        responded
     }
 }

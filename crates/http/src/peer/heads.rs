@@ -12,15 +12,14 @@ use serde::{Deserialize, Serialize};
 use sluice_access_rules::IdentifiedSender;
 use sluice_cluster::operations::{Call, RequestTimes, TimeLimit};
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
-use sluice_types::{ConsumerId, Epoch, Incarnation, Limit};
+use sluice_types::{Epoch, Incarnation, Limit};
 use tokio::time::Instant;
 
 /// Everything about a call except its arguments.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CallHead {
-    /// The method and the path template of the route that serves the call.
-    pub method: Cow<'static, str>,
-    pub route: Cow<'static, str>,
+    /// The name of the call.
+    pub name: Cow<'static, str>,
     /// The run of the node for which the call is meant.
     pub receiver: Incarnation,
     /// The time since the request reached its entry node. Deadlines travel as durations, because
@@ -42,29 +41,19 @@ pub(crate) struct CallHead {
     refusal: Option<Cow<'static, str>>,
     /// The most bytes of records that the entry node accepts now.
     pub max_response_bytes: Option<NonZeroU64>,
+    /// The length of the records that follow the arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub input: Option<InputHead>,
+    pub record_bytes: Option<usize>,
     /// `HOST=IP` of the calling node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reported_ip: Option<String>,
 }
 
-/// What the owner must know of a [`RoutedInput`](crate::routing::RoutedInput) before it reads it.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct InputHead {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub consumer_id: Option<ConsumerId>,
-    /// The length of the records that follow the arguments.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub record_bytes: Option<usize>,
-}
-
 impl CallHead {
     /// Creates the head of a call that a node makes on its own behalf.
-    pub(super) fn of_node(route: &'static str, receiver: Incarnation, deadline: Instant) -> Self {
+    pub(super) fn of_node(name: &'static str, receiver: Incarnation, deadline: Instant) -> Self {
         Self {
-            method: "POST".into(),
-            route: route.into(),
+            name: name.into(),
             receiver,
             elapsed_ms: 0,
             timeout_ms: Some(millis(deadline.saturating_duration_since(Instant::now()))),
@@ -74,13 +63,13 @@ impl CallHead {
             client_address: None,
             refusal: None,
             max_response_bytes: None,
-            input: None,
+            record_bytes: None,
             reported_ip: None,
         }
     }
 
     /// Creates the head of a call on behalf of a client. It must be sent at once.
-    pub(super) fn of_client(route: &'static str, receiver: Incarnation, call: &Call<'_>) -> Self {
+    pub(super) fn of_client(name: &'static str, receiver: Incarnation, call: &Call<'_>) -> Self {
         let of_client = || TraceContext::parse(call.traceparent?.as_bytes());
         let parent = TraceSpan::current().context().or_else(of_client);
         Self {
@@ -91,7 +80,8 @@ impl CallHead {
             traceparent: parent.map(|context| context.to_string()),
             client_address: call.client_address,
             refusal: call.routed.refusal.map(|limit| limit.name().into()),
-            ..Self::of_node(route, receiver, call.times.remote_deadline)
+            record_bytes: call.attached.map(|records| records.json.len()),
+            ..Self::of_node(name, receiver, call.times.remote_deadline)
         }
     }
 
@@ -123,15 +113,11 @@ pub(crate) enum ResponseHead {
     Misdirected(Option<Epoch>),
 }
 
-/// What the entry node needs for its response, its metrics and its audit log.
+/// The head of a body that begins with the JSON of the call's result. Its payload follows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ServedHead {
-    pub status: u16,
-    /// Names and values.
-    pub headers: Vec<(String, String)>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub code: Option<String>,
-    pub record_count: Option<u64>,
+    /// The length of the result.
+    pub result_bytes: usize,
     /// The time that the owner has needed.
     pub served_micros: u64,
 }

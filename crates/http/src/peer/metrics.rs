@@ -46,7 +46,7 @@ impl ForwardMetrics {
 
     pub(super) fn count<T>(&self, result: &Result<PeerResponse<T>, PeerError>) {
         let outcome = match result {
-            Ok(PeerResponse::Responded(..)) => "responded",
+            Ok(PeerResponse::Served(_)) => "responded",
             Ok(PeerResponse::Misdirected(_)) => "misdirected",
             Err(PeerError::Unreachable(_)) => "unreachable",
             Err(PeerError::ConnectionLost(_)) => "lost",

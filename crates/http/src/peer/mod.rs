@@ -2,31 +2,30 @@
 //!
 //! ```text
 //!   entry node                                          owner
-//!   routing/ ──▶ client.rs ═══ heads.rs, arguments ═══▶ server.rs ──▶ the handler of the route
-//!   reply/   ◀──           ◀══ heads.rs, body ═════════
-//!            ── delivered ════════════════════════════▶           ──▶ the position advances
+//!   routing/ ──▶ client.rs ═══ heads.rs, arguments ═══▶ server.rs ──▶ routes.rs ──▶ the call runs
+//!            ◀──           ◀══ heads.rs, result, payload
+//!   reply/   ── delivered ════════════════════════════▶           ──▶ the position advances
 //! ```
 //! `raft.rs` does the same for Raft messages. `socket.rs` opens the TCP connections, and
 //! `resolver.rs` finds their IP addresses.
 
-pub(crate) mod arguments;
-mod body;
+mod arguments;
 mod client;
 pub(crate) mod heads;
 mod metrics;
 mod raft;
 mod resolver;
+mod routes;
 mod server;
 pub(crate) mod socket;
 #[cfg(test)]
 mod tests;
 
-pub use body::Body;
-pub(crate) use client::OutgoingCall;
 pub use client::{AccessRulesQuery, PeerClient};
 pub use metrics::ForwardMetrics;
 pub use raft::RaftTransport;
 pub(crate) use resolver::PeerResolver;
+pub use routes::{IncomingCall, PeerRoute, Returned};
 pub use server::{PeerConnection, PeerService};
 
 use sluice_cluster::operations::PeerError;

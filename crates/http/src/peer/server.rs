@@ -1,34 +1,35 @@
-//! Serves the connections of other nodes, and passes each call to the handler of its route.
+//! Serves the connections of other nodes, and passes each call to its route.
 
 use std::collections::HashMap;
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
-use std::pin::pin;
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use sluice_access_rules::Caller;
+use sluice_cluster::operations::CallError;
+use sluice_cluster::ownership::Error::Misdirected;
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
 use sluice_transport::{AcceptedConnection, Lane, Outcome, Request, Responder};
+use sluice_types::Epoch;
 use tokio::net::TcpStream;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tokio_util::either::Either;
 use tracing::Instrument;
 
-use super::heads::{CallHead, encode};
-use super::raft;
-use crate::api_definition::{ApiDefinition, Dialect};
+use super::heads::{CallHead, ResponseHead, ServedHead, encode};
+use super::routes::Returned;
+use super::{IncomingCall, PeerRoute, raft};
 use crate::connection::usage::{ConnectionUse, RequestPermit};
 use crate::connection::{Connection, Stream};
 use crate::error::{Applied, Code, Problem};
-use crate::reply::Reply;
-use crate::request::context::RequestContext;
-use crate::request::span::{RequestLabels, note_outcome};
-use crate::route::{Route, RouteAccess, Served};
-use crate::service::{catch_panic, problem_reply};
+use crate::request::span::{begin_call_trace, log_span};
+use crate::service::{log_problem, panic_problem};
 use crate::state::AppState;
 use crate::tls::ClientCertificate;
 
@@ -37,14 +38,35 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The routes of the internal port. Each of its threads has one.
 pub struct PeerService {
     state: Arc<AppState>,
-    /// By their path templates.
-    routes: HashMap<&'static str, Vec<PeerRoute>>,
+    routes: HashMap<&'static str, PeerRoute>,
 }
 
-#[derive(Clone, Copy)]
-struct PeerRoute {
-    route: &'static Route,
-    dialect: &'static Dialect,
+/// What the caller of a call gets.
+enum CallResponse {
+    Served(Returned),
+    /// Another node must serve the call. It has the current epoch of the session, if that is known.
+    Misdirected(Option<Epoch>),
+}
+
+impl CallResponse {
+    fn of_error(error: CallError, trace: &TraceSpan) -> Self {
+        if let CallError::Session(Misdirected { epoch }) = error {
+            return Self::Misdirected(epoch);
+        }
+        let mut problem = Problem::from(error);
+        if problem.code.applied() == Applied::NotHere {
+            return Self::Misdirected(None);
+        }
+        log_problem(&problem);
+        problem.is_logged = true;
+        let info = problem.code.info();
+        trace.set_text("error.type", info.code);
+        if info.status.is_server_error() {
+            trace.fail();
+        }
+        let returned = Returned::new::<()>(Err(problem.into()));
+        Self::Served(returned.expect("the members of an error are JSON"))
+    }
 }
 
 /// An authenticated connection from another node, which any thread can serve.
@@ -75,25 +97,10 @@ impl PeerConnection {
 }
 
 impl PeerService {
-    pub fn new(
-        state: &Arc<AppState>,
-        apis: impl Iterator<Item = &'static ApiDefinition>,
-    ) -> Rc<Self> {
-        let mut routes: HashMap<_, Vec<_>> = HashMap::new();
-        for api in apis {
-            let dialect = api.dialect;
-            for &route in api
-                .routes
-                .iter()
-                .filter(|route| route.served == Served::AtOwner)
-            {
-                let of_path = routes.entry(route.path).or_default();
-                of_path.push(PeerRoute { route, dialect });
-            }
-        }
+    pub fn new(state: &Arc<AppState>, routes: impl Iterator<Item = PeerRoute>) -> Rc<Self> {
         Rc::new(Self {
             state: Arc::clone(state),
-            routes,
+            routes: routes.map(|route| (route.name, route)).collect(),
         })
     }
 
@@ -166,96 +173,112 @@ impl PeerService {
     ) {
         let received_at = request.received_at;
         let permit = RequestPermit::new(usage);
-        let mut reply = tokio::select! {
+        let response = tokio::select! {
             // A call that was cancelled on its way is not begun.
             biased;
             () = responder.cancelled() => return,
-            reply = self.respond(request, &permit) => reply,
+            response = self.respond(request, &permit) => response,
         };
-        if !reply.may_send() {
+        let Returned { result, payload } = match response {
+            CallResponse::Served(returned) if returned.payload.may_send() => returned,
             // Another node owns the session by now.
-            reply = Reply::misdirected(None);
-        }
-        let head = encode(&reply.peer_head(received_at.elapsed()));
-        let body = reply.take_body();
-        if !reply.needs_ack() {
-            responder.respond(&head, body).await;
-        } else if responder.respond_tracked(&head, body).await == Outcome::Delivered {
-            reply.ack();
+            CallResponse::Served(_) => return misdirect(responder, None).await,
+            CallResponse::Misdirected(epoch) => return misdirect(responder, epoch).await,
+        };
+        let head = encode(&ResponseHead::Served(ServedHead {
+            result_bytes: result.len(),
+            served_micros: u64::try_from(received_at.elapsed().as_micros()).unwrap_or(u64::MAX),
+        }));
+        let mut body = payload.json;
+        body.insert(0, result.into());
+        let Some(ack) = payload.ack else {
+            return responder.respond(&head, body).await;
+        };
+        if responder.respond_tracked(&head, body).await == Outcome::Delivered {
+            ack.ack();
         }
     }
 
-    async fn respond(&self, request: Request, permit: &RequestPermit) -> Reply {
+    async fn respond(&self, request: Request, permit: &RequestPermit) -> CallResponse {
         let state = &self.state;
-        let (head, found) = match self.read_head(&request.head) {
+        let (head, route) = match self.read_head(&request.head) {
             Ok(read) => read,
-            Err(problem) => return *problem_reply(problem, &Dialect::SLUICE),
+            Err(problem) => return CallResponse::of_error(problem.into(), &TraceSpan::default()),
         };
         if let Some(report) = &head.reported_ip {
             state.peers.resolver.note_report(report);
         }
         if head.receiver != state.identity.node().incarnation {
             // The caller's copy of the registry is out of date.
-            return Reply::misdirected(None);
+            return CallResponse::Misdirected(None);
         }
+        let request_id = head.request_id.as_deref().unwrap_or_default();
         let traceparent = head.traceparent.as_deref().map(str::as_bytes);
-        let labels = RequestLabels {
-            method: &found.route.method,
-            path: found.route.path,
-            request_id: head.request_id.as_deref().unwrap_or_default(),
-            parent: traceparent.and_then(TraceContext::parse),
-        };
+        let parent = traceparent.and_then(TraceContext::parse);
         // The entry node has decided whether the request is traced.
-        let trace = match labels.parent {
-            Some(_) => labels.begin_trace(state, found.route),
-            None => TraceSpan::default(),
-        };
-        let span = labels.log_span(state, found.route.path, &trace);
-        // Pinned here, because a future that is passed on by value is copied.
-        let handling = pin!(async {
-            match self.run_handler(found, head, request, permit).await {
-                Err(problem) if problem.code.applied() == Applied::NotHere => {
-                    Ok(Reply::misdirected(None))
-                }
-                handled => handled.map_err(|problem| problem_reply(problem, found.dialect)),
+        let trace = match parent {
+            Some(parent) if route.checks_caller => {
+                begin_call_trace(state, route.name, request_id, parent)
             }
-        });
-        let handled = trace.scope(catch_panic(handling, found.dialect));
-        let reply = handled.instrument(span).await;
-        let reply = reply.unwrap_or_else(|refused| *refused);
-        note_outcome(&trace, &reply);
-        reply
+            _ => TraceSpan::default(),
+        };
+        let span = log_span(state, None, route.name, request_id, parent, &trace);
+        let serving = async {
+            let running = AssertUnwindSafe(self.run(route, &head, request, permit));
+            let result = running.catch_unwind().await;
+            match result.unwrap_or_else(|panic| Err(panic_problem(&*panic).into())) {
+                Ok(returned) => {
+                    if let Some(records) = returned.payload.record_count {
+                        trace.set_integer("sluice.records", records as u64);
+                    }
+                    CallResponse::Served(returned)
+                }
+                Err(error) => CallResponse::of_error(error, &trace),
+            }
+        };
+        trace.scope(serving).instrument(span).await
     }
 
     fn read_head(&self, json: &[u8]) -> Result<(CallHead, PeerRoute), Problem> {
         let head: CallHead = serde_json::from_slice(json)
             .map_err(|error| Problem::internal(format!("cannot read a call: {error}")))?;
-        let mut of_path = self.routes.get(&*head.route).into_iter().flatten();
-        let Some(found) = of_path.find(|known| known.route.method == *head.method) else {
+        let Some(route) = self.routes.get(&*head.name) else {
             let detail = format!(
-                "The node that must serve this request does not know {} {}: send it again when all nodes run the same version.",
-                head.method, head.route
+                "The node that must serve this request does not know the call {}: send it again when all nodes run the same version.",
+                head.name
             );
             return Err(Problem::new(Code::RouteNotFound, detail));
         };
-        Ok((head, *found))
+        Ok((head, *route))
     }
 
-    async fn run_handler(
+    async fn run(
         &self,
-        PeerRoute { route, dialect }: PeerRoute,
-        mut head: CallHead,
+        route: PeerRoute,
+        head: &CallHead,
         request: Request,
         permit: &RequestPermit,
-    ) -> Result<Reply, Problem> {
-        let caller = match route.access {
-            RouteAccess::Public => Caller::UNRESTRICTED,
-            _ => self.state.access.identify_forwarded(head.sender.take())?,
+    ) -> Result<Returned, CallError> {
+        let caller = if route.checks_caller {
+            let identified = self.state.access.identify_forwarded(head.sender.clone());
+            identified.map_err(Problem::from)?
+        } else {
+            Caller::UNRESTRICTED
         };
-        let state = Arc::clone(&self.state);
-        let mut context = RequestContext::of_call(state, route, head, request, caller);
-        context.dialect = dialect;
-        context.permit = permit.take(context.caller().sharing_principal());
-        (route.handler)(context).await
+        let call = IncomingCall {
+            state: &self.state,
+            head,
+            body: request.body,
+            received_at: request.received_at,
+            caller,
+            when_busy: route.when_busy,
+            permit,
+        };
+        (route.serve)(call).await
     }
+}
+
+async fn misdirect(responder: Responder, epoch: Option<Epoch>) {
+    let head = encode(&ResponseHead::Misdirected(epoch));
+    responder.respond(&head, Vec::new()).await;
 }

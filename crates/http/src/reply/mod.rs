@@ -1,5 +1,6 @@
-//! Prepares the response of a handler or of another node for the connection.
+//! Prepares the response of a handler for the connection.
 
+mod body;
 mod compress;
 pub(crate) mod content_negotiation;
 pub mod tracked_body;
@@ -14,25 +15,21 @@ use actix_web::http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER,
     VARY,
 };
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
-use sluice_actors::{DeliveryAck, PollResponse};
-use sluice_cluster::operations::{AckOnDelivery, PollAck, PollSummary, Polled, Returned};
+use sluice_cluster::operations::{AckOnDelivery, Payload};
 use sluice_cluster::ownership;
 use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
-use sluice_types::{Epoch, PrincipalName};
+use sluice_types::PrincipalName;
 use tokio::sync::mpsc::Receiver;
 
 use super::api_definition::Dialect;
 use super::connection::SendState;
 use super::error::{Code, Problem};
 use crate::event_stream::EventBody;
-use crate::peer::Body;
-use crate::peer::heads::{ResponseHead, ServedHead};
 
+pub use body::Body;
 use compress::{MAX_UNCOMPRESSED_BYTES, compress};
 use content_negotiation::ContentEncoding;
 use tracked_body::{TrackedBody, check_connections};
@@ -58,8 +55,6 @@ pub struct Reply {
     /// The parts of a body that is sent while the request still arrives, instead of the body.
     parts: Option<Receiver<Bytes>>,
     is_encoded: bool,
-    /// The current epoch of a session that is not on this node.
-    owner_epoch: Option<Epoch>,
     /// The error code, if the response is an error.
     pub code: Option<Code>,
     /// How many records the request has read or written, if that is known.
@@ -70,9 +65,7 @@ pub struct Reply {
 /// response.
 #[derive(Debug)]
 enum ReplyAck {
-    Local(DeliveryAck),
-    /// That of another node, or something that the handler has defined.
-    Custom(Box<dyn AckOnDelivery>),
+    Tracked(Box<dyn AckOnDelivery>),
     /// Nothing. The bytes of the response count in the budgets until this is dropped.
     NoAck([HeldBytes; 2]),
 }
@@ -80,9 +73,29 @@ enum ReplyAck {
 impl ReplyAck {
     fn ack(self) {
         match self {
-            Self::Local(ack) => ack.ack(),
-            Self::Custom(ack) => ack.ack(),
+            Self::Tracked(ack) => ack.ack(),
             Self::NoAck(held) => drop(held),
+        }
+    }
+}
+
+/// Writes a document on the owner of a call, for its client.
+///
+/// # Errors
+/// 500 if the document cannot be serialized.
+pub fn json_payload(document: &impl Serialize) -> Result<Payload, Problem> {
+    let json = serde_json::to_vec(document)
+        .map_err(|error| Problem::internal(format!("cannot encode a response: {error}")))?;
+    Ok(Payload::new(json))
+}
+
+impl From<Payload> for Reply {
+    fn from(payload: Payload) -> Self {
+        Self {
+            body: payload.json.into_iter().collect(),
+            record_count: payload.record_count.map(|count| count as u64),
+            ack: payload.ack.map(ReplyAck::Tracked),
+            ..Self::new(JSON, Bytes::new())
         }
     }
 }
@@ -106,12 +119,6 @@ impl Reply {
     /// Sets how many records the request has read or written.
     pub fn with_record_count(mut self, records: usize) -> Self {
         self.record_count = Some(records as u64);
-        self
-    }
-
-    /// Sets what is acknowledged when the response is delivered.
-    pub fn with_ack(mut self, ack: impl AckOnDelivery + 'static) -> Self {
-        self.ack = Some(ReplyAck::Custom(Box::new(ack)));
         self
     }
 
@@ -154,9 +161,7 @@ impl Reply {
     /// # Errors
     /// 500 if the document cannot be serialized.
     pub fn json(document: &impl Serialize) -> Result<Self, Problem> {
-        let body = serde_json::to_vec(document)
-            .map_err(|error| Problem::internal(format!("cannot encode a response: {error}")))?;
-        Ok(Self::new(JSON, body))
+        json_payload(document).map(Self::from)
     }
 
     /// Changes the status to 503. The body stays as it is, and is not a problem document.
@@ -166,23 +171,6 @@ impl Reply {
             self.set_retry_after(after);
         }
         self
-    }
-
-    pub fn from_response(response: PollResponse) -> Self {
-        Self::from_polled(response.into()).0
-    }
-
-    pub(crate) fn from_polled(polled: Polled) -> (Self, PollSummary) {
-        let reply = Self {
-            body: polled.body.into_iter().collect(),
-            record_count: Some(polled.summary.record_count as u64),
-            ack: Some(match polled.ack {
-                PollAck::Local(ack) => ReplyAck::Local(ack),
-                PollAck::Remote(ack) => ReplyAck::Custom(ack),
-            }),
-            ..Self::new(JSON, Bytes::new())
-        };
-        (reply, polled.summary)
     }
 
     /// Creates the response with the newest records of a topic.
@@ -198,35 +186,9 @@ impl Reply {
         }
     }
 
-    /// Creates a response from that of another node.
-    pub(crate) fn from_peer(head: ServedHead, body: Bytes) -> Self {
-        let headers = head
-            .headers
-            .into_iter()
-            .filter_map(|(name, value)| Some((name.try_into().ok()?, value.try_into().ok()?)));
-        Self {
-            status: StatusCode::from_u16(head.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-            headers: headers.collect(),
-            body: body.into(),
-            code: head.code.as_deref().and_then(Code::from_name),
-            record_count: head.record_count,
-            ..Self::default()
-        }
-    }
-
     /// Creates a response with status 204.
     pub fn no_content() -> Self {
         Self::default().with_status(StatusCode::NO_CONTENT)
-    }
-
-    /// Creates the response for the node that has forwarded the request: the session is not on
-    /// this node. It has the current epoch of the session, if there is one.
-    pub(crate) fn misdirected(epoch: Option<Epoch>) -> Self {
-        Self {
-            status: StatusCode::MISDIRECTED_REQUEST,
-            owner_epoch: epoch,
-            ..Self::no_content()
-        }
     }
 
     /// Creates an error response.
@@ -242,59 +204,6 @@ impl Reply {
             reply.set_retry_after(after);
         }
         reply
-    }
-
-    /// Creates the response to a call of another node that returns only a value.
-    pub(crate) fn returning(value: &impl Serialize) -> Result<Self, Problem> {
-        Self::new(JSON, Bytes::new()).with_return_value(value)
-    }
-
-    /// Appends what a call of another node returns: its JSON, and the length of that in four bytes.
-    /// The records before it reach the client without being parsed.
-    pub(crate) fn with_return_value(mut self, value: &impl Serialize) -> Result<Self, Problem> {
-        let mut json = serde_json::to_vec(value)
-            .map_err(|error| Problem::internal(format!("cannot encode a response: {error}")))?;
-        json.extend(u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes());
-        self.body.push(json.into());
-        Ok(self)
-    }
-
-    /// Returns the result of a call from the response of the node that has served it.
-    pub(crate) fn into_returned<T: DeserializeOwned>(mut self) -> Result<Returned<T>, Problem> {
-        if !self.status.is_success() {
-            return Err(self.into_problem());
-        }
-        let length = self.body.take_last(size_of::<u32>());
-        let json = length.and_then(|mut length| self.body.take_last(length.get_u32() as usize));
-        let value = serde_json::from_slice(&json.unwrap_or_default())
-            .map_err(|error| Problem::internal(format!("cannot read a response: {error}")))?;
-        Ok(Returned {
-            value,
-            body: self.body.into_parts(),
-            ack: match self.ack {
-                Some(ReplyAck::Custom(ack)) => Some(ack),
-                Some(ReplyAck::Local(_) | ReplyAck::NoAck(_)) | None => None,
-            },
-        })
-    }
-
-    fn into_problem(self) -> Problem {
-        let mut members: Map<String, Value> =
-            serde_json::from_slice(&self.body.into_bytes()).unwrap_or_default();
-        // A newer node can have codes that this one does not know.
-        let code = self.code.or(match self.status {
-            StatusCode::TOO_MANY_REQUESTS => Some(Code::Overloaded),
-            StatusCode::SERVICE_UNAVAILABLE => Some(Code::OwnerUnavailable),
-            _ => None,
-        });
-        let Some((code, Value::String(detail))) = code.zip(members.remove("detail")) else {
-            return Problem::internal("another node has sent an unknown error");
-        };
-        Problem {
-            extensions: members,
-            is_logged: true,
-            ..Problem::new(code, detail)
-        }
     }
 
     /// Returns the body, and what to call when the client's connection has taken it. `None` if
@@ -347,42 +256,8 @@ impl Reply {
     /// the session by now. Must be called immediately before the response is sent.
     pub(crate) fn may_send(&self) -> bool {
         match &self.ack {
-            Some(ReplyAck::Local(ack)) => ack.may_send(),
-            // The owner has checked this before it sent its response.
-            Some(ReplyAck::Custom(_) | ReplyAck::NoAck(_)) | None => true,
-        }
-    }
-
-    /// Returns the head of the response for the node that has made the call.
-    pub(crate) fn peer_head(&self, served_in: Duration) -> ResponseHead {
-        if self.status == StatusCode::MISDIRECTED_REQUEST {
-            return ResponseHead::Misdirected(self.owner_epoch);
-        }
-        let headers = self.headers.iter().filter_map(|(name, value)| {
-            Some((name.as_str().to_owned(), value.to_str().ok()?.to_owned()))
-        });
-        ResponseHead::Served(ServedHead {
-            status: self.status.as_u16(),
-            headers: headers.collect(),
-            code: self.code.map(|code| code.info().code.to_owned()),
-            record_count: self.record_count,
-            served_micros: u64::try_from(served_in.as_micros()).unwrap_or(u64::MAX),
-        })
-    }
-
-    pub(crate) fn take_body(&mut self) -> Vec<Bytes> {
-        mem::take(&mut self.body).into_parts()
-    }
-
-    /// Returns whether a session or a queue waits for the delivery of the response.
-    pub(crate) fn needs_ack(&self) -> bool {
-        matches!(self.ack, Some(ReplyAck::Local(_) | ReplyAck::Custom(_)))
-    }
-
-    /// Records that the client's connection has taken the whole response.
-    pub(crate) fn ack(self) {
-        if let Some(ack) = self.ack {
-            ack.ack();
+            Some(ReplyAck::Tracked(ack)) => ack.may_send(),
+            Some(ReplyAck::NoAck(_)) | None => true,
         }
     }
 
@@ -435,7 +310,6 @@ impl Reply {
     }
 
     /// Ends a JSON document with a line break, so that a terminal shows its prompt on a new line.
-    /// Only the node that answers the client does this, not the owner of a session.
     fn add_line_break(&mut self) {
         let is_json = |(name, value): &(HeaderName, HeaderValue)| {
             *name == CONTENT_TYPE && value.as_bytes().ends_with(b"json")

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 
 use crate::connection::SendState;
-use crate::peer::Body;
+use crate::reply::Body;
 
 /// The limit on how many bytes are passed to a client's connection at once. Each chunk needs a
 /// system call.

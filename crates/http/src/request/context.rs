@@ -3,40 +3,32 @@
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use actix_http::{HttpMessage, Request};
 use actix_web::dev::Payload;
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
-use sluice_cluster::operations::{Call, CallError, RequestTimes, TimeLimit};
-use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};
+use sluice_cluster::operations::{AttachedRecords, Call, CallError, RequestTimes, TimeLimit};
+use sluice_cluster::ownership::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
-use sluice_runtime::{Deadline, Reservation};
+use sluice_runtime::Reservation;
 use sluice_types::{ConsumerId, Limit, TopicName};
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use crate::api_definition::Dialect;
 use crate::api_types::parse_path_topic;
-use crate::connection::SendState;
 use crate::error::{Code, Problem, invalid_field};
-use crate::input::body::{
-    body_too_large, check_content_type, parse_json_body, read_body_reserving, truncated_body,
-};
+use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, NoFields, json};
-use crate::overload::OpenRequest;
-use crate::peer::arguments;
-use crate::peer::heads::{CallHead, InputHead};
+use crate::overload::Gate;
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;
-use crate::request::source::RequestSource;
 use crate::request::times::{
     TIMEOUT_HEADER, limit_after_parsing, requested_time, times_before_parsing,
 };
@@ -53,20 +45,7 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// The largest body of a request that writes no records. It stays in memory as long as the request
 /// waits.
-const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
-
-/// The largest arguments of a call. With their defaults, they can be longer than the client's body.
-const MAX_ARGUMENT_BYTES: usize = 2 * MAX_CONTROL_BODY_BYTES;
-
-/// A body with records that the owner of a session or of a writer may need.
-///
-/// It travels beside the arguments as the client has sent it. Keys and values are slices of it, so
-/// any other encoding would need their memory twice.
-pub struct AttachedRecords {
-    pub json: Bytes,
-    /// Its memory, in the producers' budget.
-    pub buffered_bytes: Reservation,
-}
+pub(crate) const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 
 /// The input, the time limits and the routing state of one request.
 pub struct RequestContext {
@@ -75,7 +54,9 @@ pub struct RequestContext {
     pub(crate) dialect: &'static Dialect,
     /// The port on which the request arrived, by default the one for clients.
     pub(crate) port: PortKind,
-    source: RequestSource,
+    http: Request,
+    /// The path without percent-encoding, if it has any.
+    decoded_path: Option<String>,
     pub(crate) request_id: HeaderValue,
     times: RequestTimes,
     routed: RoutedRequest,
@@ -85,13 +66,7 @@ pub struct RequestContext {
     attached_records: Option<AttachedRecords>,
     /// The session, if its id is not in the path.
     consumer_id: Option<ConsumerId>,
-    /// Whether the request has a permit on its port, or the limit that leaves none.
-    pub(crate) permit: Result<(), Limit>,
-    pub(crate) has_had_turn: bool,
-    /// Set while it counts in the window of its flow.
-    pub(crate) open: Option<OpenRequest>,
-    /// `None` for a call of another node.
-    pub(crate) connection: Option<SendState>,
+    pub(crate) gate: Gate,
 }
 
 impl RequestContext {
@@ -107,44 +82,13 @@ impl RequestContext {
         routed: RoutedRequest,
     ) -> Self {
         let times = times_before_parsing(received_at, http.headers());
-        let source = RequestSource::Client { http, decoded_path };
-        Self::with_source(state, route, source, request_id, times, routed)
-    }
-
-    /// Creates the context of a call from another node.
-    pub(crate) fn of_call(
-        state: Arc<AppState>,
-        route: &'static Route,
-        head: CallHead,
-        request: sluice_transport::Request,
-        caller: Caller,
-    ) -> Self {
-        let times = head.times(request.received_at);
-        let request_id = head.request_id.as_deref().and_then(|id| id.parse().ok());
-        let request_id = request_id.unwrap_or(HeaderValue::from_static("unknown"));
-        let mut routed = RoutedRequest::from_other_node(caller);
-        routed.refusal = head.refusal();
-        let source = RequestSource::Peer {
-            head: Box::new(head),
-            body: Some(request.body),
-        };
-        Self::with_source(state, route, source, request_id, times, routed)
-    }
-
-    fn with_source(
-        state: Arc<AppState>,
-        route: &'static Route,
-        source: RequestSource,
-        request_id: HeaderValue,
-        times: RequestTimes,
-        routed: RoutedRequest,
-    ) -> Self {
         Self {
             state,
             route,
             dialect: &Dialect::SLUICE,
             port: PortKind::Client,
-            source,
+            http,
+            decoded_path,
             request_id,
             times,
             routed,
@@ -152,22 +96,23 @@ impl RequestContext {
             body_memory: BodyReservation::default(),
             attached_records: None,
             consumer_id: None,
-            permit: Ok(()),
-            has_had_turn: false,
-            open: None,
-            connection: None,
+            gate: Gate::new(route.when_busy),
         }
     }
 
     /// Returns the caller and the time limits of the request, for a typed call.
     pub fn call(&self) -> Call<'_> {
+        let traceparent = self.headers().get(TRACEPARENT);
         Call {
             routed: self.routed.clone(),
             times: self.times,
             request_id: self.request_id.to_str().ok(),
-            traceparent: self.source.traceparent(),
+            traceparent: traceparent.and_then(|value| value.to_str().ok()),
             client_address: self.client_address(),
-            max_response_bytes: self.max_response_bytes(),
+            max_response_bytes: NonZeroU64::MAX,
+            attached: self.attached_records.as_ref(),
+            queueing_delay: OnceLock::new(),
+            deleted: None,
         }
     }
 
@@ -188,12 +133,7 @@ impl RequestContext {
 
     /// Sets the time limits of the request, which its input determines.
     pub(crate) fn set_time_limit(&mut self, limit: TimeLimit) {
-        limit_after_parsing(&mut self.times, limit, self.source.headers());
-    }
-
-    /// Lets a poll wait longer by the time that its session has needed to join the group.
-    pub fn exclude_join_time(&mut self, join_time: Duration) {
-        self.times.exclude_join_time(join_time);
+        limit_after_parsing(&mut self.times, limit, self.http.headers());
     }
 
     /// Returns the error for the client when the time of the request is over.
@@ -243,20 +183,6 @@ impl RequestContext {
         &mut self.routed
     }
 
-    /// Finds the running session on this node. Waits until it has an owner.
-    ///
-    /// # Errors
-    /// [`OnOtherNode`](ownership::Error::OnOtherNode), and the other errors of
-    /// [`Ownership::find_session`](ownership::Ownership::find_session).
-    pub async fn find_session(
-        &mut self,
-        id: &ConsumerId,
-        deadline: Deadline,
-    ) -> Result<LocalSession, ownership::Error> {
-        let ownership = &self.state.ownership;
-        ownership.find_session(id, deadline, &mut self.routed).await
-    }
-
     /// Returns the id of the session in the path.
     ///
     /// # Errors
@@ -271,7 +197,7 @@ impl RequestContext {
     }
 
     /// Sets the session of a request that does not have it in its path.
-    pub fn set_consumer_id(&mut self, id: ConsumerId) {
+    pub(crate) fn set_consumer_id(&mut self, id: ConsumerId) {
         Span::current().record("consumer_id", id.as_str());
         self.consumer_id = Some(id);
     }
@@ -281,8 +207,8 @@ impl RequestContext {
     pub fn client_base_url(&self) -> String {
         let proxies = &self.state.recorder.trusted_proxies;
         proxies.base_url(
-            self.source.connected_address(),
-            self.source.headers(),
+            self.http.peer_addr(),
+            self.http.headers(),
             self.state.config.tls.client.is_some(),
         )
     }
@@ -303,24 +229,14 @@ impl RequestContext {
 
     /// Returns a parameter of the request's path; empty if there is none with this name.
     pub fn path_param(&self, name: &str) -> &str {
-        parameter(self.route.path, self.source.path(), name).unwrap_or_default()
+        let path = self.decoded_path.as_deref().unwrap_or(self.http.path());
+        parameter(self.route.path, path, name).unwrap_or_default()
     }
 
-    /// Returns the most bytes of records in the response. The node that has forwarded the request
-    /// sets this limit.
-    pub fn max_response_bytes(&self) -> NonZeroU64 {
-        let head = self.source.call_head();
-        let limit = head.and_then(|head| head.max_response_bytes);
-        limit.unwrap_or(NonZeroU64::MAX)
-    }
-
-    /// Returns the IP address of the client, also if another node has forwarded the request.
+    /// Returns the IP address of the client.
     pub fn client_address(&self) -> Option<IpAddr> {
-        if let Some(head) = self.source.call_head() {
-            return head.client_address;
-        }
         let proxies = &self.state.recorder.trusted_proxies;
-        let connected = self.source.connected_address();
+        let connected = self.http.peer_addr();
         connected.map(|address| proxies.client_address(address, self.headers()))
     }
 
@@ -336,13 +252,13 @@ impl RequestContext {
     /// Returns the query of the request, and the errors of its headers.
     pub fn query(&self) -> (&str, FieldErrors) {
         let mut errors = FieldErrors::default();
-        if requested_time(self.source.headers()).is_err() {
+        if requested_time(self.http.headers()).is_err() {
             errors.add(
                 TIMEOUT_HEADER,
                 "must be a positive integer, in milliseconds",
             );
         }
-        (self.source.query(), errors)
+        (self.http.uri().query().unwrap_or_default(), errors)
     }
 
     /// Returns an error for each query parameter, for a request that has none. The parser of the
@@ -371,7 +287,7 @@ impl RequestContext {
     /// # Errors
     /// If the body is not JSON, is incomplete, or exceeds a limit.
     pub async fn read_json(&mut self) -> Result<Option<Value>, Problem> {
-        let payload = self.source.take_payload();
+        let payload = self.http.take_payload();
         let limit = MAX_CONTROL_BODY_BYTES.min(self.state.config.limits.body_bytes);
         let mut reservation = BodyReservation::default();
         let memory = &self.state.request_memory;
@@ -380,7 +296,7 @@ impl RequestContext {
         let reserve = |bytes| reservation.grow(memory, principal, is_acknowledgement, bytes);
         let body = self.receive_body(payload, limit, reserve).await?;
         reservation.grow_for_tree(memory, principal, is_acknowledgement, &body)?;
-        let parsed = parse_json_body(&body, self.source.headers(), self.dialect);
+        let parsed = parse_json_body(&body, self.http.headers(), self.dialect);
         self.body_memory = reservation;
         parsed
     }
@@ -396,59 +312,6 @@ impl RequestContext {
         }
     }
 
-    /// Reads the arguments of a call from another node, and its [attached
-    /// records](Self::attached_records). They count in the same budgets as a client's body, and stay
-    /// with the other node unless they fit.
-    ///
-    /// # Errors
-    /// If they are incomplete, too large, or not of this type. 429 if there is no memory for them.
-    pub async fn read_arguments<C: DeserializeOwned>(&mut self) -> Result<C, Problem> {
-        let body = self.source.take_call_body();
-        let body = body.ok_or_else(|| Problem::internal("a request has no arguments"))?;
-        let input = self.source.take_input_head();
-        if let Some(id) = input.consumer_id {
-            self.set_consumer_id(id);
-        }
-        let argument_bytes = body
-            .length()
-            .saturating_sub(input.record_bytes.unwrap_or(0));
-        self.reserve_for_arguments(argument_bytes)?;
-        let buffered_bytes = match input.record_bytes {
-            Some(bytes) => Some(self.reserve_for_attached_records(bytes)?),
-            None => None,
-        };
-        // The entry node cancels the call at its deadline.
-        let body = body.read().await.map_err(|_| truncated_body())?;
-        self.attached_records = buffered_bytes.map(|buffered_bytes| AttachedRecords {
-            json: body.slice(argument_bytes..),
-            buffered_bytes,
-        });
-        arguments::decode(&body[..argument_bytes])
-    }
-
-    fn reserve_for_arguments(&mut self, bytes: usize) -> Result<(), Problem> {
-        if bytes > MAX_ARGUMENT_BYTES {
-            return Err(body_too_large(MAX_ARGUMENT_BYTES));
-        }
-        let memory = &self.state.request_memory;
-        let principal = self.routed.caller().sharing_principal();
-        self.body_memory
-            .grow(memory, principal, self.route.is_acknowledgement(), bytes)
-    }
-
-    fn reserve_for_attached_records(&self, bytes: usize) -> Result<Reservation, Problem> {
-        let limit = self.max_records_bytes();
-        if bytes > limit {
-            return Err(body_too_large(limit));
-        }
-        let budget = self.state.guarded.produce_budget();
-        let mut reservation = budget.of(self.caller().sharing_principal()).begin();
-        reservation
-            .try_grow(bytes as u64)
-            .map_err(|_| Limit::ProduceBufferBytes)?;
-        Ok(reservation)
-    }
-
     /// Reads the body of a produce request. Its bytes count in the producers' budget until the
     /// returned [`Reservation`] is dropped. If the caller has used up its limit, nothing is
     /// read.
@@ -456,13 +319,13 @@ impl RequestContext {
     /// # Errors
     /// If the body is not declared as JSON, is incomplete, or exceeds a limit.
     pub async fn read_records(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        if self.source.headers().contains_key(IDEMPOTENCY_KEY) {
+        if self.http.headers().contains_key(IDEMPOTENCY_KEY) {
             let message = "is not supported. For a write that is safe to repeat, send writer and sequence in the body of POST /api/transactions";
             return Err(invalid_field(IDEMPOTENCY_KEY, message));
         }
         let (body, buffered_bytes) = self.read_counted_body(None).await?;
         if !body.is_empty() {
-            check_content_type(self.source.headers(), self.dialect)?;
+            check_content_type(self.http.headers(), self.dialect)?;
         }
         Ok((body, buffered_bytes))
     }
@@ -473,7 +336,7 @@ impl RequestContext {
     /// # Errors
     /// If the body is incomplete, cannot be decompressed, or exceeds a limit.
     pub async fn read_any_body(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        let codec = BodyCodec::of(self.source.headers())?;
+        let codec = BodyCodec::of(self.http.headers())?;
         self.read_counted_body(codec).await
     }
 
@@ -482,7 +345,7 @@ impl RequestContext {
         codec: Option<BodyCodec>,
     ) -> Result<(Bytes, Reservation), Problem> {
         let counter = self.state.limits.begin_records(self.routed.caller())?;
-        let payload = self.source.take_payload();
+        let payload = self.http.take_payload();
         let budget = self.state.guarded.produce_budget();
         let principal = self.routed.caller().sharing_principal();
         let mut buffered_bytes = budget.of(principal).begin();
@@ -496,9 +359,9 @@ impl RequestContext {
             counter.iter().for_each(|counter| counter.add(bytes));
             Ok::<_, Problem>(())
         };
-        let limit = self.max_records_bytes();
+        let limit = self.state().max_records_bytes(self.caller());
         let body = self.receive_body(payload, limit, reserve).await?;
-        if let Some(open) = &mut self.open {
+        if let Some(open) = &mut self.gate.open {
             open.begin_work();
         }
         let Some(codec) = codec else {
@@ -531,7 +394,7 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Returns the records that the entry node has [attached](Self::attach_records) to the request.
+    /// Returns the records that are [attached](Self::attach_records) to the request.
     ///
     /// # Errors
     /// 500 if there are none.
@@ -558,36 +421,20 @@ impl RequestContext {
     }
 
     pub(crate) fn take_payload(&mut self) -> Payload {
-        self.source.take_payload()
+        self.http.take_payload()
     }
 
     /// Lets the next part of a long request have the time of a whole one.
     pub(crate) fn restart_times(&mut self) {
-        self.times = times_before_parsing(Instant::now(), self.source.headers());
+        self.times = times_before_parsing(Instant::now(), self.http.headers());
     }
 
-    /// Returns the headers. If another node has forwarded the request, there are none.
     pub fn headers(&self) -> &HeaderMap {
-        self.source.headers()
+        self.http.headers()
     }
 
     pub fn method(&self) -> Method {
-        match &self.source {
-            RequestSource::Client { http, .. } => http.method().clone(),
-            RequestSource::Peer { .. } => self.route.method.clone(),
-        }
-    }
-
-    /// Returns the JSON of the attached records, if there are any.
-    pub(crate) fn attachment(&self) -> Option<&Bytes> {
-        self.attached_records.as_ref().map(|records| &records.json)
-    }
-
-    pub(crate) fn input_head(&self) -> InputHead {
-        InputHead {
-            consumer_id: self.consumer_id(),
-            record_bytes: self.attachment().map(Bytes::len),
-        }
+        self.http.method().clone()
     }
 }
 

@@ -4,7 +4,6 @@
 //! context.rs          the request as parsers and handlers see it
 //! times.rs            the headers that set its time limits
 //! memory.rs           the memory for its body
-//! source.rs           its raw input, from a client or from another node
 //! span.rs             its id (unique_id.rs), and its spans for the log and for traces
 //! query.rs            parameters that stand in for headers
 //! record.rs           records it when it has ended, with its sender (client_address.rs)
@@ -15,7 +14,6 @@ pub mod context;
 pub mod memory;
 pub(crate) mod query;
 pub mod record;
-mod source;
 pub(crate) mod span;
 pub mod times;
 pub(crate) mod unique_id;

@@ -16,7 +16,7 @@ use sluice_admission::audit::{
 };
 use sluice_config::HttpSettings;
 use sluice_runtime::telemetry::RecentLines;
-use sluice_types::{ConsumerId, GroupId, NodeName, QueueName};
+use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
 use tokio::time::Instant;
 
 use crate::error::Code;
@@ -79,11 +79,15 @@ impl KnownDetails {
         }
         let session = self.session.as_ref();
         if let Some((topics, group)) = session.and_then(|id| state.ownership.topics_of(id)) {
-            if self.topics.is_empty() {
-                self.topics = topics.iter().collect();
-            }
-            self.group = Some(group);
+            self.note_session(&topics, group);
         }
+    }
+
+    pub(crate) fn note_session(&mut self, topics: &[TopicName], group: GroupId) {
+        if self.topics.is_empty() {
+            self.topics = topics.iter().collect();
+        }
+        self.group = Some(group);
     }
 }
 
@@ -101,7 +105,7 @@ impl RequestContext {
     /// needs. The topics and the group of an existing session are in the registry.
     pub(crate) fn note_subject(&self, required: &RequiredRights<'_>) {
         let state = self.state();
-        if self.routed().is_forwarded() || !state.access.audit.is_on() {
+        if !state.access.audit.is_on() {
             return;
         }
         let session = self.consumer_id();

@@ -82,15 +82,6 @@ pub enum RouteAccess {
     Admin(AdminRight),
 }
 
-/// The node on which the handler of a route runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Served {
-    /// The entry node. The handler can call other nodes itself.
-    Here,
-    /// The node that has the target of the request. The internal port has only such routes.
-    AtOwner,
-}
-
 /// The treatment of a route's requests by a [busy node](crate::overload). Public routes and those of
 /// the admin port are always served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +110,6 @@ pub struct Route {
     /// The errors that this route can return, besides those of every route, in groups.
     pub errors: &'static [&'static [Code]],
     pub handler: Handler,
-    pub served: Served,
     /// A function that returns the operation for the OpenAPI document, and adds the schemas that it
     /// uses. `None` if the document does not list the route.
     pub describe: Option<fn(&mut Schemas) -> Operation>,
@@ -166,7 +156,6 @@ impl Route {
             response_type: ResponseType::Json,
             errors: &[],
             handler,
-            served: Served::Here,
             describe: None,
         }
     }
@@ -175,9 +164,9 @@ impl Route {
 /// Declares an operation: a static [`Route`] with its part of the OpenAPI document.
 ///
 /// - The doc comment is the description in the document.
-/// - `serve_here` is for requests that every node can serve, `serve_at_owner` for those that only
-///   one node can, and `serve_stream` for those whose response is a stream of events.
-/// - `served` is `Here`, `access` is `Principals`, and `response_type` is `Json`, unless they are given.
+/// - `serve_here` is for requests that every node can serve, `serve_routed` for those that
+///   become a call to an owner, and `serve_stream` for those whose response is a stream of events.
+/// - `access` is `Principals` and `response_type` is `Json`, unless they are given.
 /// - A `GET` can leave out `effect` and `audit`, if they are `Read` and `View`.
 /// - `when_busy` is `Refuse(Other)`, unless it is given.
 /// - `query` is the struct that declares the query parameters.
@@ -189,7 +178,7 @@ impl Route {
 #[macro_export]
 macro_rules! operation {
     (
-        $method:ident $path:expr, $effect:ident $audit:ident $($served:ident)?,
+        $method:ident $path:expr, $effect:ident $audit:ident,
         $serve:ident($($handler:expr)?)
         $(, access: $access:ident)?
         $(, when_busy: $when_busy:ident $(($activity:ident))?)?
@@ -210,14 +199,12 @@ macro_rules! operation {
             response_type: $crate::route::ResponseType::Other,
             errors: &[],
             handler: |request| Box::pin($serve(request $(, $handler)?)),
-            served: [$($crate::route::Served::$served,)? $crate::route::Served::Here][0],
             describe: None,
         }
     };
     (
         $(#[$($doc:tt)*])+
         $name:ident: $method:ident $path:tt => $serve:ident($handler:expr),
-        $(served: $served:ident,)?
         $(access: $access:ident $(($right:ident))?,)?
         $(effect: $effect:ident, audit: $audit:ident,)?
         $(when_busy: $when_busy:ident $(($activity:ident))?,)?
@@ -253,7 +240,6 @@ macro_rules! operation {
                 $errors
             },
             handler: |request| Box::pin($serve(request, $handler)),
-            served: [$($crate::route::Served::$served,)? $crate::route::Served::Here][0],
             describe: Some(|schemas| {
                 // The document gets method and path from the route.
                 $(#[$($doc)*])+

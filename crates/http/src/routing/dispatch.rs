@@ -1,9 +1,8 @@
 //! Parses a request and checks the rights of its caller, before the request has any
-//! effect. The owner of a forwarded request gets the parsed input, and checks it again.
+//! effect.
 
 use std::pin::pin;
 
-use serde::{Deserialize, Serialize};
 use sluice_access_rules::RequiredRights;
 use sluice_cluster::operations::TimeLimit;
 use tokio::time::timeout_at;
@@ -12,23 +11,15 @@ use crate::error::{Problem, invalid_field};
 use crate::overload::Work;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
+use crate::state::AppState;
 
 /// The typed input of a handler, which is parsed from a request.
 pub trait Input: Sized {
-    /// Parses path, query, headers and body. It runs only on the entry node.
+    /// Parses path, query, headers and body.
     ///
     /// # Errors
     /// One error that lists everything that is wrong with the request.
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem>;
-
-    /// Adds what follows from this node's access rules, registry and configuration. It runs after
-    /// `parse`, and again on the owner, which does not rely on those of the entry node.
-    ///
-    /// # Errors
-    /// If this node refuses the request.
-    async fn resolve(&mut self, _request: &RequestContext) -> Result<(), Problem> {
-        Ok(())
-    }
 
     /// Returns the topics and the group that the request uses by itself. The topics and the group
     /// of an existing session are checked when the session is found. There is no default, so that no
@@ -47,7 +38,7 @@ pub trait Input: Sized {
 }
 
 /// The input of a request that has no parameters.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub struct NoParameters;
 
 impl Input for NoParameters {
@@ -68,22 +59,31 @@ impl Input for NoParameters {
 pub async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem> {
     request.take_turn_to_parse().await?;
     let input = I::parse(request).await?;
-    admit(request, input).await
+    let required = input.required_rights();
+    admit(request, input.time_limit(), input.work(), &required).await?;
+    Ok(input)
 }
 
-/// Every request passes here before it is routed, on its entry node and on the owner.
-pub(super) async fn admit<I: Input>(
+/// Every request passes here before it has an effect.
+pub(super) async fn admit(
     request: &mut RequestContext,
-    mut input: I,
-) -> Result<I, Problem> {
-    input.resolve(request).await?;
-    request.set_time_limit(input.time_limit());
-    let required = input.required_rights();
-    request.check_rights(&required)?;
-    refuse_reserved_topics(&required)?;
-    refuse_reserved_group(request, &required)?;
-    request.take_turn(input.work(), &required).await?;
-    Ok(input)
+    time_limit: TimeLimit,
+    work: Work,
+    required: &RequiredRights<'_>,
+) -> Result<(), Problem> {
+    request.set_time_limit(time_limit);
+    request.check_rights(required)?;
+    refuse_reserved(request.state(), required)?;
+    request.take_turn(work, required).await
+}
+
+/// Keeps clients from the topics and groups that Sluice uses itself.
+pub(crate) fn refuse_reserved(
+    state: &AppState,
+    required: &RequiredRights<'_>,
+) -> Result<(), Problem> {
+    refuse_reserved_topics(required)?;
+    refuse_reserved_group(state, required)
 }
 
 /// Hides the topics in which Sluice keeps its own data, whatever the access rules allow.
@@ -102,13 +102,10 @@ fn refuse_reserved_topics(required: &RequiredRights<'_>) -> Result<(), Problem> 
 }
 
 /// Keeps clients out of the groups of writers. A member would stop the writer.
-fn refuse_reserved_group(
-    request: &RequestContext,
-    required: &RequiredRights<'_>,
-) -> Result<(), Problem> {
+fn refuse_reserved_group(state: &AppState, required: &RequiredRights<'_>) -> Result<(), Problem> {
     let Some(group) = required
         .group
-        .filter(|group| request.is_reserved_group(group))
+        .filter(|group| state.guarded.is_reserved_group(group))
     else {
         return Ok(());
     };

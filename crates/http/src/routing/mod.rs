@@ -1,22 +1,23 @@
 //! Takes a request to its handler, on this node or on another one.
 //!
 //! ```text
-//! dispatch.rs    parses a request and checks its rights; serves one that every node can serve
-//! at_owner.rs    serves one that only one node can serve, with the same handler on that node
-//! calls.rs       gives handlers the typed calls of `sluice-cluster`, and serves those of other nodes
+//! dispatch.rs     parses a request and checks its rights; serves one that every node can serve
+//! owner_calls.rs  serves one that becomes a call to an owner
+//! calls.rs        gives handlers the other calls of `sluice-cluster`, and converts their errors
 //! ```
-//! Both kinds of forwarding use [`route`](sluice_cluster::operations::route), which decides about
-//! further attempts, and `peer/`, which makes the calls.
+//! [`route`](sluice_cluster::operations::route) decides where a call runs and whether it is repeated,
+//! and `peer/` takes it there.
 
 #![allow(
     async_fn_in_trait,
     reason = "a request stays on the thread of its connection"
 )]
 
-mod at_owner;
 mod calls;
 mod dispatch;
+mod owner_calls;
 
-pub use at_owner::{HandlerError, RoutedInput, serve_at_owner};
-pub use calls::{SEEK_ROUTE, peer_route, poll_route, queue_route, serve_query};
+pub(crate) use dispatch::refuse_reserved;
 pub use dispatch::{Input, NoParameters, parse, serve_here};
+pub(crate) use owner_calls::route_and_count;
+pub use owner_calls::{NodePart, serve_routed};

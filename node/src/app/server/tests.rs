@@ -14,7 +14,8 @@ use serde_json::json;
 use sluice_api::{peer_service, port_handler};
 use sluice_config::{Config, Env, Flags, TlsSettings};
 use sluice_http::connection::SendState;
-use sluice_http::peer::{Body, RaftTransport};
+use sluice_http::peer::RaftTransport;
+use sluice_http::reply::Body;
 use sluice_http::reply::tracked_body::{CLIENT_CHUNK_BYTES, TrackedBody};
 use sluice_http::route::PortKind;
 use sluice_http::state::AppState;
@@ -463,23 +464,19 @@ async fn a_call_that_a_node_cannot_serve_fails_alone() {
     let own = state.identity.node().incarnation.get();
     for (field, value, expected) in [
         ("elapsed_ms", json!("soon"), r#""code":"internal""#),
-        (
-            "route",
-            json!("/calls/later"),
-            r#""code":"route_not_found""#,
-        ),
-        ("route", json!("/produce"), r#""code":"route_not_found""#),
+        ("name", json!("later"), r#""code":"route_not_found""#),
         ("receiver", json!(own.wrapping_add(1)), "misdirected"),
-        ("added_later", json!(true), r#""status":200"#),
+        ("added_later", json!(true), r#"{"Ok":"#),
     ] {
-        let mut head =
-            json!({"method": "POST", "route": "/calls/clock", "receiver": own, "elapsed_ms": 0});
+        let mut head = json!({"name": "clock", "receiver": own, "elapsed_ms": 0});
         head[field] = value;
         let response = connection
             .call(head.to_string().as_bytes(), vec!["null".into()])
             .await
             .unwrap();
-        let response = String::from_utf8_lossy(response.head());
+        let mut response_bytes = response.head().to_vec();
+        response_bytes.extend(response.read().await.unwrap().0);
+        let response = String::from_utf8_lossy(&response_bytes);
         assert!(response.contains(expected), "{head}: {response}");
     }
 }

@@ -68,7 +68,7 @@ impl NodeFixture {
             subscribe_until(default_deadline()),
             &request,
         );
-        subscribing.await
+        subscribing.await.map(here)
     }
 
     /// Returns the epoch that serves a request for the session `c`.
@@ -77,6 +77,7 @@ impl NodeFixture {
         self.ownership
             .with_session(&id(), default_deadline(), request, call)
             .await
+            .map(here)
     }
 
     async fn wait_until_removed(&self) {

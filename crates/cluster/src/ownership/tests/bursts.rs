@@ -31,6 +31,7 @@ fn burst(node: &NodeFixture, principal: &str, topic: &str, count: usize) -> Vec<
             ownership
                 .subscribe(id, spec, from, deadlines, &request)
                 .await
+                .map(here)
         })
     };
     (0..count).map(subscribe).collect()

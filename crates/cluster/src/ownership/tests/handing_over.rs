@@ -92,9 +92,7 @@ async fn a_node_that_drains_gives_its_sessions_away_with_what_they_have_delivere
     let handed_over = moved.handover.as_ref().unwrap();
     assert_eq!(handed_over.idle_time, Duration::from_secs(4));
     // Requests that were waiting continue on the new owner.
-    assert!(
-        matches!(requests.await.unwrap(), Err(Error::OnOtherNode(owner)) if owner.node == other)
-    );
+    assert!(matches!(requests.await.unwrap(), Ok(Located::At(owner)) if owner.node == other));
     wait_until("the session is closed here", || {
         node.host.claims().is_empty()
     })
@@ -212,16 +210,25 @@ async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
         let id = id();
         let delete = async {
             tokio::time::sleep(Duration::from_millis(first)).await;
-            ownership
-                .delete(&id, default_deadline(), &FROM_CLIENT)
-                .await
+            let deadline = default_deadline();
+            match ownership
+                .find_to_delete(&id, deadline, &FROM_CLIENT)
+                .await?
+            {
+                Located::Here(session) => {
+                    let deleting =
+                        ownership.delete_session(session, DeleteReason::Requested, deadline);
+                    deleting.await.map(Located::Here)
+                }
+                Located::At(owner) => Ok(Located::At(owner)),
+            }
         };
         let moving = handover::move_session(&node.ownership.core, session, other.clone());
         let (deleted, _) = tokio::join!(delete, moving);
         match deleted {
-            Ok(()) => node.wait_until_free().await,
+            Ok(Located::Here(())) => node.wait_until_free().await,
             // The session moved first, so the delete is forwarded to its new owner.
-            Err(Error::OnOtherNode(owner)) => assert_eq!(owner.node, other),
+            Ok(Located::At(owner)) => assert_eq!(owner.node, other),
             Err(error) => panic!("{error}"),
         }
     }

@@ -90,7 +90,7 @@ async fn an_ended_incarnation_drops_what_it_runs_and_the_next_opens_what_it_is_g
         "opened without a lease"
     );
     node.grant_lease();
-    assert_eq!(request.await.unwrap(), Ok(2));
+    assert_eq!(request.await.unwrap(), Ok(Located::Here(2)));
     assert_eq!(node.host.epochs(&id(), FakeAction::Opened), [1, 2]);
     assert!(node.ownership.awaited_sessions(9).is_empty());
 }
@@ -115,8 +115,13 @@ async fn a_subscribe_at_a_process_that_was_declared_dead_goes_to_another_at_once
     node.start_unregistered();
     let other = node.register_other_node().await;
     let began = Instant::now();
-    let sent_on = node.subscribe(spec(&["orders"]), default_deadline()).await;
-    assert!(matches!(&sent_on, Err(Error::OnOtherNode(owner)) if owner.node == other));
+    let deadlines = subscribe_until(default_deadline());
+    let from = ResumeFrom::Committed;
+    let subscribing =
+        node.ownership
+            .subscribe(id(), spec(&["orders"]), from, deadlines, &FROM_CLIENT);
+    let sent_on = subscribing.await;
+    assert!(matches!(&sent_on, Ok(Located::At(owner)) if owner.node == other));
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 

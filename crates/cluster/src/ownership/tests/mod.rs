@@ -37,6 +37,14 @@ use fake::{FakeAction, FakeBehavior, FakeHost};
 /// A request that comes directly from a client.
 static FROM_CLIENT: RoutedRequest = RoutedRequest::from_client(Caller::UNRESTRICTED);
 
+/// Returns what a test expects to find on its own node.
+fn here<T>(located: Located<T>) -> T {
+    match located {
+        Located::Here(found) => found,
+        Located::At(owner) => panic!("it is at {owner:?}"),
+    }
+}
+
 struct FixedClock;
 
 impl Clock for FixedClock {
@@ -188,6 +196,7 @@ impl NodeFixture {
                 &FROM_CLIENT,
             )
             .await
+            .map(here)
     }
 
     async fn subscribed(&self) -> SubscribeResult {
@@ -209,6 +218,7 @@ impl NodeFixture {
                     &FROM_CLIENT,
                 )
                 .await
+                .map(here)
         })
     }
 
@@ -218,6 +228,7 @@ impl NodeFixture {
         self.ownership
             .with_session(&id(), deadline, &FROM_CLIENT, call)
             .await
+            .map(here)
     }
 
     /// Gives the session a new epoch, without a request from its node.
@@ -256,16 +267,19 @@ impl Ownership<FakeHost> {
         deadline: Deadline,
         request: &RoutedRequest,
         call: impl Fn(fake::FakeSession) -> F,
-    ) -> Result<T, Error>
+    ) -> Result<Located<T>, Error>
     where
         F: Future<Output = Result<T, SessionError>>,
     {
         let mut request = request.clone();
         let mut found;
         loop {
-            found = self.find_session(id, deadline, &mut request).await?;
+            found = match self.find_session(id, deadline, &mut request).await? {
+                Located::Here(session) => session,
+                Located::At(owner) => return Ok(Located::At(owner)),
+            };
             match call(found.handle().clone()).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => return Ok(Located::Here(response)),
                 Err(error) => match SessionLeft::from_error(&error) {
                     Some(how) => request.session_left(how),
                     None => return Err(error.into()),
@@ -280,7 +294,7 @@ impl Ownership<FakeHost> {
         deadline: Deadline,
         request: &RoutedRequest,
     ) -> Result<(), Error> {
-        let session = self.find_to_delete(id, deadline, request).await?;
+        let session = here(self.find_to_delete(id, deadline, request).await?);
         self.delete_session(session, DeleteReason::Requested, deadline)
             .await
     }
@@ -291,7 +305,7 @@ impl Ownership<FakeHost> {
         deadline: Deadline,
         request: &RoutedRequest,
     ) -> Result<SessionDescription, Error> {
-        let session = self.find_entry(id, request).await?;
+        let session = here(self.find_entry(id, request).await?);
         self.describe_session(session, deadline).await
     }
 }

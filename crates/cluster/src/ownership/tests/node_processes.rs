@@ -18,9 +18,12 @@ async fn the_process_of_a_dead_node_may_still_run_until_the_node_is_removed() {
         address: "other:7000".parse().unwrap(),
         epoch: None,
     };
-    assert_eq!(find().await, Err(Error::OnOtherNode(owner.clone())));
+    assert_eq!(find().await, Ok(Located::At(owner.clone())));
     node.change_state(&other, NodeState::Dead).await;
-    assert_eq!(find().await, Ok(NodeProcess::DeclaredDead(owner)));
+    assert_eq!(
+        find().await,
+        Ok(Located::Here(NodeProcess::DeclaredDead(owner)))
+    );
     // It may have registered again, at another address.
     node.registry.set_quorum_for_tests(false);
     assert_eq!(find().await, Err(Error::NoQuorum));
@@ -30,5 +33,5 @@ async fn the_process_of_a_dead_node_may_still_run_until_the_node_is_removed() {
         at: Timestamp::from_millis(2_000),
     };
     node.registry.propose(removal).await.unwrap();
-    assert_eq!(find().await, Ok(NodeProcess::Removed));
+    assert_eq!(find().await, Ok(Located::Here(NodeProcess::Removed)));
 }

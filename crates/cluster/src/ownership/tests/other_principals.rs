@@ -28,6 +28,7 @@ pub(super) async fn subscribe_as(
             &request,
         )
         .await
+        .map(here)
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,7 +31,7 @@ async fn a_subscribe_without_an_id_gets_one() {
             .await;
         assert!(
             node.registry
-                .lookup(&subscribed.unwrap().consumer_id)
+                .lookup(&here(subscribed.unwrap()).consumer_id)
                 .is_some()
         );
     }
@@ -254,7 +254,7 @@ async fn a_session_counts_on_a_slow_node_for_as_long_as_its_subscribe_waits() {
             &request,
         );
         let result = subscribing.await;
-        assert!(matches!(result, Ok(_) | Err(Error::OnOtherNode(_))));
+        result.unwrap();
         waiting.push(request);
         tokio::time::advance(Duration::from_secs(1)).await;
     }

@@ -36,27 +36,6 @@ impl Body {
         Some(taken)
     }
 
-    /// Takes the last `bytes` bytes; `None` if the body is shorter.
-    pub(crate) fn take_last(&mut self, bytes: usize) -> Option<Bytes> {
-        let kept = self.length.checked_sub(bytes)?;
-        let mut end = Self::default();
-        while self.length > kept {
-            let last = self.parts.back_mut()?;
-            let taken = last.split_off(last.len().saturating_sub(self.length - kept));
-            if last.is_empty() {
-                self.parts.pop_back();
-            }
-            self.length -= taken.len();
-            end.length += taken.len();
-            end.parts.push_front(taken);
-        }
-        Some(end.into_bytes())
-    }
-
-    pub(crate) fn into_parts(self) -> Vec<Bytes> {
-        self.parts.into()
-    }
-
     /// Returns the whole body as one buffer.
     pub(crate) fn into_bytes(mut self) -> Bytes {
         if self.parts.len() <= 1 {
@@ -101,17 +80,5 @@ mod tests {
         assert_eq!(taken, ["ab", "c", "de"]);
         assert_eq!(body.len(), 0);
         assert_eq!(body.into_bytes(), "");
-    }
-
-    #[test]
-    fn the_end_of_a_body_is_taken_wherever_its_parts_end() {
-        for count in 0..=5 {
-            let mut body: Body = ["ab", "c", "de"].map(Bytes::from).into_iter().collect();
-            assert_eq!(body.take_last(6), None);
-            let (start, end) = "abcde".split_at(5 - count);
-            assert_eq!(body.take_last(count).unwrap(), end);
-            assert_eq!(body.len(), start.len());
-            assert_eq!(body.into_bytes(), start);
-        }
     }
 }

@@ -13,6 +13,7 @@
 //!
 //! # Guarantees
 //! - A call is served at most once, and never after [`CallError::NotSent`].
+//! - A call that was given up does not begin after its repetition, however late it arrives.
 //! - A body above [`MAX_INLINE_BYTES`] stays with its sender until the receiver asks for it, so the
 //!   receiver can reserve memory first. A body that nobody reads delays no other call.
 //! - A response counts as delivered only after [`DeliveryAck::ack`].

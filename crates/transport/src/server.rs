@@ -1,7 +1,7 @@
 //! Accepts the connections of other nodes, and tracks their calls until they are reported.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,10 @@ use crate::{
     Credentials, Failure, HANDSHAKE_TIMEOUT, IncomingBody, Lane, Outcome, SILENCE_TIMEOUT, Stream,
 };
 
+/// How many cancellations of unknown calls a server remembers. That is about 2 MiB, and more than the
+/// open calls of a large node.
+const MAX_EARLY_CANCELLATIONS: usize = 1 << 16;
+
 /// The receiving side of a node's transport. Clones share it.
 #[derive(Clone)]
 pub struct Server(Arc<ServerState>);
@@ -30,6 +34,30 @@ struct ServerState {
     rejected: RejectedPeers,
     /// The calls of all connections, because a report uses a new connection if its own has broken.
     calls: Mutex<HashMap<CallId, ServedCall>>,
+    /// Locked only while `calls` is.
+    cancelled: Mutex<EarlyCancellations>,
+}
+
+/// The latest calls that were cancelled while the server did not have them. Such a call may still be on
+/// its way, for example in a proxy that has already reset the connection of its caller.
+#[derive(Default)]
+struct EarlyCancellations {
+    calls: HashSet<CallId>,
+    oldest_first: VecDeque<CallId>,
+}
+
+impl EarlyCancellations {
+    fn add(&mut self, call: CallId) {
+        if !self.calls.insert(call) {
+            return;
+        }
+        if self.oldest_first.len() == MAX_EARLY_CANCELLATIONS
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.calls.remove(&oldest);
+        }
+        self.oldest_first.push_back(call);
+    }
 }
 
 struct ServedCall {
@@ -55,6 +83,7 @@ impl Server {
             max_calls,
             rejected: RejectedPeers::default(),
             calls: Mutex::default(),
+            cancelled: Mutex::default(),
         }))
     }
 
@@ -93,13 +122,17 @@ impl Server {
         lane == Lane::Clients && self.0.calls.lock().len() >= self.0.max_calls
     }
 
+    /// Returns `None` if the call has been cancelled already.
     fn begin_call(
         &self,
         link: &Arc<Link>,
         call: CallId,
         caller: &NodeName,
-    ) -> Result<Responder, Failure> {
+    ) -> Result<Option<Responder>, Failure> {
         let mut calls = self.0.calls.lock();
+        if self.0.cancelled.lock().calls.contains(&call) {
+            return Ok(None);
+        }
         let Entry::Vacant(entry) = calls.entry(call) else {
             return Err(Failure::Protocol("a call id is already in use".to_owned()));
         };
@@ -109,21 +142,23 @@ impl Server {
             awaits_ack: false,
             delivered,
         });
-        Ok(Responder {
+        Ok(Some(Responder {
             server: self.clone(),
             link: Arc::clone(link),
             call,
             reported,
             has_responded: false,
-        })
+        }))
     }
 
     fn apply(&self, report: Report) {
-        let call = self.0.calls.lock().remove(&report.call);
-        if let Some(call) = call
-            && report.outcome == Outcome::Delivered
-        {
-            let _ = call.delivered.send(());
+        let mut calls = self.0.calls.lock();
+        match (calls.remove(&report.call), report.outcome) {
+            (Some(call), Outcome::Delivered) => {
+                let _ = call.delivered.send(());
+            }
+            (None, Outcome::Cancelled) => self.0.cancelled.lock().add(report.call),
+            _ => {}
         }
     }
 }
@@ -166,12 +201,15 @@ impl<S: Stream> AcceptedConnection<S> {
                     link.send(Frame::Refuse(call));
                 }
                 Frame::Message(call, message) if message.kind == MessageKind::Request => {
+                    let Some(responder) = self.server.begin_call(&link, call, caller)? else {
+                        return Ok(());
+                    };
                     let request = Request {
                         head: Bytes::copy_from_slice(message.head),
                         body: IncomingBody::new(&link, call, message),
                         received_at: Instant::now(),
                     };
-                    on_call(request, self.server.begin_call(&link, call, caller)?);
+                    on_call(request, responder);
                 }
                 Frame::Report(report) => self.server.apply(report),
                 Frame::Ping(call) => link.send(Frame::Message(call, Message::PONG)),

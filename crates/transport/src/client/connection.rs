@@ -103,6 +103,12 @@ impl Connection {
         Ok(Response { received, call })
     }
 
+    /// Queues the cancellation of a call that was made on another connection.
+    pub(super) fn cancel_foreign(&self, call: CallId) {
+        let outcome = Outcome::Cancelled;
+        self.link.send(Frame::Report(Report { call, outcome }));
+    }
+
     /// Sends the reports of another connection, and waits until they have arrived.
     pub(super) async fn send_reports(
         self: &Arc<Self>,

@@ -50,6 +50,9 @@ struct ClientState {
     connector: Box<dyn Connector>,
     runtime: Handle,
     pool: Mutex<HashMap<Destination, Arc<Connection>>>,
+    /// The cancelled calls of failing connections, until their server has confirmed them or has closed
+    /// those connections. Each new connection begins with them.
+    cancelled: Mutex<HashMap<CallId, Destination>>,
     next_call: AtomicU64,
     /// Each task that may still have to send a delivery acknowledgement holds a receiver.
     unflushed: watch::Sender<()>,
@@ -77,6 +80,7 @@ impl Client {
             connector: Box::new(connector),
             runtime,
             pool: Mutex::default(),
+            cancelled: Mutex::default(),
             next_call: AtomicU64::new(first_call),
             unflushed: watch::Sender::new(()),
         }))
@@ -140,6 +144,11 @@ impl Client {
         }
         let lane = destination.lane;
         let connection = Connection::new(self.clone(), destination.clone());
+        for (&call, made_to) in self.0.cancelled.lock().iter() {
+            if *made_to == destination {
+                connection.cancel_foreign(call);
+            }
+        }
         pool.insert(destination, Arc::clone(&connection));
         drop(pool);
         let task = ConnectionTask {
@@ -184,6 +193,7 @@ impl Client {
         if destination.lane != Lane::Clients || reports.is_empty() {
             return;
         }
+        self.cancel_before_next_call(destination, &reports);
         let is_ack = |report: &Report| report.outcome == Outcome::Delivered;
         let has_acks = reports.iter().any(is_ack);
         let unflushed = has_acks.then(|| self.0.unflushed.subscribe());
@@ -195,9 +205,30 @@ impl Client {
                     sleep(RESEND_DELAY).await;
                 }
             };
-            let _ = timeout(SILENCE_TIMEOUT, resending).await;
+            let is_confirmed = timeout(SILENCE_TIMEOUT, resending).await.is_ok();
             drop(unflushed);
+            if !is_confirmed {
+                // The server closes the old connection only after it has been silent for as long.
+                sleep(SILENCE_TIMEOUT).await;
+            }
+            let mut cancelled = client.0.cancelled.lock();
+            for report in &reports {
+                cancelled.remove(&report.call);
+            }
         });
+    }
+
+    /// Puts cancellations in front of the next call to their destination, which may be a repetition.
+    /// Otherwise the first attempt could begin after that, and undo what the client has done since.
+    fn cancel_before_next_call(&self, destination: &Destination, reports: &[Report]) {
+        let pool = self.0.pool.lock();
+        let mut cancelled = self.0.cancelled.lock();
+        for report in reports.iter().filter(|it| it.outcome == Outcome::Cancelled) {
+            cancelled.insert(report.call, destination.clone());
+            if let Some(connection) = pool.get(destination) {
+                connection.cancel_foreign(report.call);
+            }
+        }
     }
 
     async fn send_reports(&self, address: &str, reports: &[Report]) -> Result<(), CallError> {

@@ -29,6 +29,23 @@ async fn a_broken_connection_ends_its_calls_on_both_sides_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_that_was_given_up_does_not_begin_after_its_repetition() {
+    let mut pair = Pair::new();
+    pair.assert_serves(Lane::Clients).await;
+    // So only the connection of the repetition can bring the cancellation.
+    pair.network.loses_node_lane.set(()).unwrap();
+    let wire = pair.first_wire();
+    wire.breaks_with_delay.set(Duration::from_secs(4)).unwrap();
+
+    let first = pair.call(Lane::Clients, Bytes::new()).await.unwrap();
+    assert!(matches!(first, Err(CallError::NoResponse(_))));
+    pair.assert_serves(Lane::Clients).await;
+
+    wire.closed.wait().await;
+    assert!(pair.served.is_empty(), "the first attempt has begun");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_acknowledgement_outlives_its_connection() {
     let mut pair = Pair::new();
     let (before, of_before) = pair.unacknowledged().await;

@@ -30,6 +30,8 @@ struct Network {
     runtime: Handle,
     calls: mpsc::Sender<(Request, Responder)>,
     wires: Arc<Mutex<Vec<Arc<Wire>>>>,
+    /// If set, the connections of [`Lane::Node`] are not served.
+    loses_node_lane: Arc<SetOnce<()>>,
 }
 
 /// The faults and the traffic of one connection.
@@ -37,6 +39,8 @@ struct Network {
 struct Wire {
     silenced: SetOnce<()>,
     broken: SetOnce<()>,
+    /// If set, the wire breaks for the client at its next call, which reaches the server this much later.
+    breaks_with_delay: SetOnce<Duration>,
     retired: SetOnce<()>,
     closed: SetOnce<()>,
     bytes: AtomicUsize,
@@ -44,7 +48,7 @@ struct Wire {
 }
 
 impl Wire {
-    async fn copy(&self, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+    async fn copy(&self, from: &mut ReadHalf<DuplexStream>, to: &mut WriteHalf<DuplexStream>) {
         let mut packet = vec![0; SOCKET_BYTES];
         loop {
             let length = from.read(&mut packet).await.unwrap();
@@ -64,21 +68,29 @@ impl Wire {
     }
 
     async fn relay(self: Arc<Self>, client: DuplexStream, server: DuplexStream) {
-        let (from_client, to_client) = split(client);
-        let (from_server, to_server) = split(server);
-        let requests = self.copy(from_client, to_server);
-        let responses = self.copy(from_server, to_client);
-        tokio::select! {
+        let (mut from_client, mut to_client) = split(client);
+        let (mut from_server, mut to_server) = split(server);
+        let requests = self.copy(&mut from_client, &mut to_server);
+        let responses = self.copy(&mut from_server, &mut to_client);
+        let delay = tokio::select! {
             biased;
-            _ = self.broken.wait() => {}
-            _ = futures::future::join(requests, responses) => {}
-        }
+            _ = self.broken.wait() => return,
+            delay = self.breaks_with_delay.wait() => *delay,
+            _ = futures::future::join(requests, responses) => return,
+        };
+        let mut packet = vec![0; SOCKET_BYTES];
+        let length = from_client.read(&mut packet).await.unwrap();
+        drop((from_client, to_client));
+        sleep(delay).await;
+        to_server.write_all(&packet[..length]).await.unwrap();
     }
 }
 
 impl Network {
     async fn serve(self, stream: DuplexStream, wire: Arc<Wire>) {
-        if let Some(accepted) = self.server.accept(stream).await {
+        if let Some(accepted) = self.server.accept(stream).await
+            && !(accepted.lane() == Lane::Node && self.loses_node_lane.initialized())
+        {
             let on_call = |request, responder| self.calls.try_send((request, responder)).unwrap();
             let retire = async { *wire.retired.wait().await };
             accepted.serve(on_call, retire).await;
@@ -127,6 +139,7 @@ impl Pair {
             runtime: Handle::current(),
             calls,
             wires: Arc::default(),
+            loses_node_lane: Arc::default(),
         };
         Self {
             client: Client::new(of_client, network.clone(), Handle::current()),

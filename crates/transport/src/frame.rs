@@ -28,6 +28,7 @@ const REFUSE: u8 = 9;
 const PING: u8 = 10;
 const GO_AWAY: u8 = 11;
 const ERROR: u8 = 12;
+const UNKNOWN: u8 = 13;
 
 /// The id of a call. It is unique across connections, so that a report can use another connection
 /// than its call.
@@ -39,8 +40,10 @@ pub(crate) struct CallId(pub(crate) u64);
 pub enum Outcome {
     /// The caller has passed the whole response on.
     Delivered,
-    /// The caller has given up, before or after the response, or is gone.
+    /// The caller has given up before it had the response, so nobody has seen any of it.
     Cancelled,
+    /// The caller may have passed on some or all of the response, or is gone.
+    Unknown,
 }
 
 /// A cancellation or a delivery acknowledgement. Receiving it twice has no further effect.
@@ -118,6 +121,7 @@ impl<'a> Frame<'a> {
             Self::Report(report) => match report.outcome {
                 Outcome::Delivered => put(DELIVERED, report.call, &[]),
                 Outcome::Cancelled => put(CANCELLED, report.call, &[]),
+                Outcome::Unknown => put(UNKNOWN, report.call, &[]),
             },
             Self::Abort(call) => put(ABORT, call, &[]),
             Self::Refuse(call) => put(REFUSE, call, &[]),
@@ -141,6 +145,7 @@ impl<'a> Frame<'a> {
             (DATA, chunk) => Ok(Self::Data(call, chunk)),
             (DELIVERED, []) => report(Outcome::Delivered),
             (CANCELLED, []) => report(Outcome::Cancelled),
+            (UNKNOWN, []) => report(Outcome::Unknown),
             (ABORT, []) => Ok(Self::Abort(call)),
             (REFUSE, []) => Ok(Self::Refuse(call)),
             (PING, []) => Ok(Self::Ping(call)),
@@ -217,6 +222,7 @@ mod tests {
             (Frame::Ping(call), 10, 7, b""),
             (Frame::GoAway, 11, 0, b""),
             (Frame::Error(b"e"), 12, 0, b"e"),
+            (report(Outcome::Unknown), 13, 7, b""),
         ] {
             let length = 9 + payload.len() as u8;
             let start = [0, 0, 0, length, kind, 0, 0, 0, 0, 0, 0, 0, id];

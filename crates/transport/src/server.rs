@@ -64,7 +64,7 @@ struct ServedCall {
     caller: NodeName,
     awaits_ack: bool,
     /// Dropping this cancels the call.
-    delivered: oneshot::Sender<()>,
+    report: oneshot::Sender<Outcome>,
 }
 
 /// The request of another node.
@@ -136,11 +136,11 @@ impl Server {
         let Entry::Vacant(entry) = calls.entry(call) else {
             return Err(Failure::Protocol("a call id is already in use".to_owned()));
         };
-        let (delivered, reported) = oneshot::channel();
+        let (report, reported) = oneshot::channel();
         entry.insert(ServedCall {
             caller: caller.clone(),
             awaits_ack: false,
-            delivered,
+            report,
         });
         Ok(Some(Responder {
             server: self.clone(),
@@ -153,12 +153,10 @@ impl Server {
 
     fn apply(&self, report: Report) {
         let mut calls = self.0.calls.lock();
-        match (calls.remove(&report.call), report.outcome) {
-            (Some(call), Outcome::Delivered) => {
-                let _ = call.delivered.send(());
-            }
-            (None, Outcome::Cancelled) => self.0.cancelled.lock().add(report.call),
-            _ => {}
+        if let Some(call) = calls.remove(&report.call) {
+            let _ = call.report.send(report.outcome);
+        } else if report.outcome == Outcome::Cancelled {
+            self.0.cancelled.lock().add(report.call);
         }
     }
 }
@@ -251,7 +249,7 @@ pub struct Responder {
     server: Server,
     link: Arc<Link>,
     call: CallId,
-    reported: oneshot::Receiver<()>,
+    reported: oneshot::Receiver<Outcome>,
     has_responded: bool,
 }
 
@@ -278,18 +276,15 @@ impl Responder {
         if !self.has_responded {
             return Outcome::Cancelled;
         }
-        let is_delivered = match self.link.while_open(&mut self.reported).await {
-            Ok(reported) => reported.is_ok(),
+        let reported = match self.link.while_open(&mut self.reported).await {
+            Ok(reported) => reported.ok(),
             Err(_) => {
                 let remaining = SILENCE_TIMEOUT.saturating_sub(self.link.silence());
-                timeout(remaining, &mut self.reported).await == Ok(Ok(()))
+                let late = timeout(remaining, &mut self.reported).await;
+                late.ok().and_then(Result::ok)
             }
         };
-        if is_delivered {
-            Outcome::Delivered
-        } else {
-            Outcome::Cancelled
-        }
+        reported.unwrap_or(Outcome::Unknown)
     }
 
     async fn send(&mut self, kind: MessageKind, head: &[u8], body: Vec<Bytes>) {

@@ -55,6 +55,66 @@ async fn ack_until_known(queue: &TestQueue, messages: &[ReceivedMessage]) {
     assert!(!results.contains(&Expired), "{results:?}");
 }
 
+/// Writes messages of 10 kB with different keys to the topic of a queue.
+async fn fill_with_large_messages(queue: &TestQueue, count: u64) {
+    let described = queue.describe().await.expect(200);
+    let topic = described["topics"][0].as_str().unwrap();
+    let kafka = TestKafka::shared().await;
+    kafka.fill(topic, count, 10_000).await.unwrap();
+    wait_for_description(queue, "depth", count).await;
+}
+
+#[tokio::test]
+async fn messages_that_have_not_reached_the_entry_node_go_back_at_once() {
+    let (cluster, owner, queues) =
+        start_configured(0, "key", TestClusterBuilder::long_leases).await;
+    fill_with_large_messages(&queues[0], 20).await;
+    let entry = (owner + 1) % 3;
+    cluster.network().reset_mid_response(entry, owner, 9_000);
+    let healing = async {
+        eventually(DEADLINE, "a response breaks off", async || {
+            let lines = cluster.node(entry).log_lines();
+            let lost = |error: &str| error.starts_with("did not respond:");
+            lines.iter().any(|line| {
+                line["message"] == "forwarding failed" && line["error"].as_str().is_some_and(lost)
+            })
+        })
+        .await;
+        cluster.network().heal();
+    };
+
+    let receiving =
+        queues[1].receive_count(20, json!({"visibility_ms": 600_000, "timeout_ms": 20_000}));
+    let (messages, ()) = tokio::join!(receiving, healing);
+
+    assert!(messages.iter().all(|message| message.delivery_count == 1));
+}
+
+#[tokio::test]
+async fn a_forwarded_receive_returns_no_more_than_its_entry_node_has_memory_for() {
+    let kafka = TestKafka::shared().await;
+    let cluster = TestCluster::builder(kafka.bootstrap()).long_leases();
+    let cluster = cluster.node_env(0, "SLUICE_LIMITS__INFLIGHT_RESPONSE_BYTES", "1MiB");
+    let cluster = cluster.start().await;
+    let topic = unique("jobs");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let queue = TestQueue::new(&cluster.client(0), &[&topic]);
+    queue.configure(json!({"order": "key"})).await.expect(200);
+    cluster.move_queue(queue.name(), 1).await;
+    fill_with_large_messages(&queue, 200).await;
+
+    let mut received = 0;
+    eventually(DEADLINE, "all messages arrive", async || {
+        let options = json!({"max_records": 200, "visibility_ms": 600_000});
+        let messages = queue.receive(options).await;
+        // A response can have an eighth of the free memory.
+        assert!(messages.len() <= 14, "{}", messages.len());
+        received += messages.len();
+        received == 200
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn every_node_takes_every_receipt() {
     let (_cluster, _, queues) = start_with_queue(2).await;

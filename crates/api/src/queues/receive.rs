@@ -451,7 +451,8 @@ async fn write_reply(
     for (index, message) in response.received.messages().iter().enumerate() {
         // The messages were chosen by their bytes, and their JSON can have many times as many.
         let start = body.len();
-        if index > 0 && start as u64 > share.max_response_bytes().get() {
+        let max_bytes = share.max_response_bytes().min(here.call.max_response_bytes);
+        if index > 0 && start as u64 > max_bytes.get() {
             break;
         }
         let separator = if index == 0 { "" } else { "," };

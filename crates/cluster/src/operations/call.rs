@@ -127,6 +127,9 @@ pub trait AckOnDelivery: Debug + Send + Sync {
     /// Records that the client's connection has taken the whole response.
     fn ack(self: Box<Self>);
 
+    /// Records that the client has certainly seen nothing of the response.
+    fn cancel(self: Box<Self>) {}
+
     /// Returns whether the first byte of the response can be sent. It cannot if another node owns
     /// the session by now. Must be called immediately before the response is sent.
     fn may_send(&self) -> bool {

@@ -400,4 +400,8 @@ impl AckOnDelivery for QueueResponse {
     fn ack(self: Box<Self>) {
         self.received.set_sent();
     }
+
+    fn cancel(mut self: Box<Self>) {
+        self.received.set_may_arrive(false);
+    }
 }

@@ -194,8 +194,10 @@ impl PeerService {
         let Some(ack) = payload.ack else {
             return responder.respond(&head, body).await;
         };
-        if responder.respond_tracked(&head, body).await == Outcome::Delivered {
-            ack.ack();
+        match responder.respond_tracked(&head, body).await {
+            Outcome::Delivered => ack.ack(),
+            Outcome::Cancelled => ack.cancel(),
+            Outcome::Unknown => drop(ack),
         }
     }
 

@@ -335,6 +335,7 @@ impl Response {
         let body = self.received.body.read().await;
         let body = body.map_err(CallError::NoResponse)?;
         if is_tracked {
+            self.call.outcome = Some(Outcome::Unknown);
             return Ok((body, Some(DeliveryAck(self.call))));
         }
         self.call.outcome = None;
@@ -342,7 +343,7 @@ impl Response {
     }
 }
 
-/// The handle that reports the delivery of a response. Dropping it reports the response as lost.
+/// The handle that reports the delivery of a response. Dropping it reports [`Outcome::Unknown`].
 pub struct DeliveryAck(OpenCall);
 
 impl DeliveryAck {

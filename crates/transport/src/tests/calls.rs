@@ -78,7 +78,7 @@ async fn a_response_is_delivered_only_by_its_acknowledgement_however_late() {
     slow.ack();
     drop(lost);
     assert_eq!(of_slow.await.unwrap(), Outcome::Delivered);
-    assert_eq!(of_lost.await.unwrap(), Outcome::Cancelled);
+    assert_eq!(of_lost.await.unwrap(), Outcome::Unknown);
 }
 
 #[tokio::test(start_paused = true)]

@@ -46,6 +46,18 @@ async fn a_call_that_was_given_up_does_not_begin_after_its_repetition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_response_that_is_lost_on_its_way_counts_as_seen_by_nobody() {
+    let mut pair = Pair::new();
+    let (calling, responder) = pair.open_call(Lane::Clients).await;
+    pair.first_wire().silenced.set(()).unwrap();
+    let outcome = tokio::spawn(responder.respond_tracked(b"", Vec::new()));
+    sleep(PING_INTERVAL).await;
+    pair.first_wire().broken.set(()).unwrap();
+    assert!(calling.await.unwrap().is_err());
+    assert_eq!(outcome.await.unwrap(), Outcome::Cancelled);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_acknowledgement_outlives_its_connection() {
     let mut pair = Pair::new();
     let (before, of_before) = pair.unacknowledged().await;
@@ -58,7 +70,7 @@ async fn an_acknowledgement_outlives_its_connection() {
     assert_eq!(of_before.await.unwrap(), Outcome::Delivered);
     after.ack();
     assert_eq!(of_after.await.unwrap(), Outcome::Delivered);
-    assert_eq!(of_never.await.unwrap(), Outcome::Cancelled);
+    assert_eq!(of_never.await.unwrap(), Outcome::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,7 +118,7 @@ async fn a_silent_connection_ends_its_calls_on_both_sides_in_time() {
     assert_eq!(error, Some(CallError::NoResponse(Failure::Silent)));
     assert!(silent_since.elapsed() >= SILENCE_TIMEOUT);
     responder.cancelled().await;
-    assert_eq!(outcome.await.unwrap(), Outcome::Cancelled);
+    assert_eq!(outcome.await.unwrap(), Outcome::Unknown);
     pair.assert_serves(Lane::Clients).await;
     assert!(silent_since.elapsed() <= SILENCE_TIMEOUT + PING_INTERVAL);
 }
@@ -144,7 +156,7 @@ async fn raft_replaces_a_silent_connection_before_an_election() {
 async fn a_dead_node_loses_only_its_own_responses() {
     let mut pair = Pair::new();
     let (calling, responder) = pair.open_call(Lane::Clients).await;
-    for (dead, expected) in [("other", Outcome::Delivered), ("entry", Outcome::Cancelled)] {
+    for (dead, expected) in [("other", Outcome::Delivered), ("entry", Outcome::Unknown)] {
         let (ack, outcome) = pair.unacknowledged().await;
         pair.network
             .server

@@ -71,6 +71,7 @@ pub enum AlertKind {
 
     // Nodes
     NodeSilent,
+    LinkBroken,
     NodeDead,
     NodesMissing,
     NoQuorum,

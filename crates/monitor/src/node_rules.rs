@@ -85,6 +85,15 @@ impl NodeRules {
                 "Declared dead. Until it is back, the cluster is closer to losing its majority.";
             found.push(warning(AlertKind::NodeDead, detail).of_nodes(vec![node.clone()]));
         }
+        // Without a majority, this node does not know which nodes are alive.
+        if !snapshot.cluster.lacks_quorum {
+            for node in &snapshot.unreachable_nodes {
+                let detail = format!(
+                    "{name} cannot reach {node}, which is running. Requests that it must forward there fail."
+                );
+                found.push(warning(AlertKind::LinkBroken, detail).of_nodes(vec![name.clone()]));
+            }
+        }
         for queue in &snapshot.failing_pushes {
             let detail = "Its endpoint is down, or its push is blocked. Messages wait.";
             found.push(warning(AlertKind::PushFailing, detail).of_queue(queue));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sluice_actors::SessionTotals;
 use sluice_kafka::ProducerTotals;
 use sluice_raft::agent::ClusterCondition;
-use sluice_types::QueueName;
+use sluice_types::{NodeName, QueueName};
 
 /// The state of a node at one time. Counts of events are totals since the process started. The default
 /// is a healthy node that has done nothing.
@@ -17,6 +17,8 @@ pub struct NodeSnapshot {
     pub sessions: SessionTotals,
     pub errors: RequestErrors,
 
+    /// The living nodes that do not respond to this one.
+    pub unreachable_nodes: Vec<NodeName>,
     pub is_kafka_unreachable: bool,
     /// The ids of the brokers that Kafka no longer lists, but that still respond.
     pub fenced_brokers: Vec<String>,

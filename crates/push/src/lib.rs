@@ -28,5 +28,7 @@ mod status;
 mod target;
 
 pub use pushers::{PushParts, Pushers};
-pub use status::{FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Slowed};
+pub use status::{
+    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, RelayedPushQuery, Slowed,
+};
 pub use target::{InvalidTarget, check_target};

@@ -12,7 +12,7 @@ use sluice_config::LimitSettings;
 use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
-use sluice_types::{PushSpec, QueueName, QueueSpec};
+use sluice_types::{NodeName, PushSpec, QueueName, QueueSpec};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -22,7 +22,9 @@ use crate::event::message_id;
 use crate::flow::{Attempt, Flow, Limits};
 use crate::pushers::{Shared, StatusSlot};
 use crate::rights::check_rights;
-use crate::status::{FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Slowed};
+use crate::status::{
+    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, RelayedPushQuery, Slowed,
+};
 use crate::target::{Target, Tls};
 
 /// How often the secret is read again, and how long a failed step is not repeated.
@@ -275,8 +277,12 @@ impl<P: Peers + Clone> Pusher<P> {
             Instant::now() + PEER_TIMEOUT,
         );
         let mut open = 0;
-        for (_, statuses) in asking.await {
-            for status in statuses?.into_values() {
+        for (node, statuses) in asking.await {
+            let statuses = match statuses {
+                Some(statuses) => statuses,
+                None => self.ask_through_others(node).await?,
+            };
+            for status in statuses.into_values() {
                 if !status.is_stopping {
                     return None;
                 }
@@ -284,6 +290,27 @@ impl<P: Peers + Clone> Pusher<P> {
             }
         }
         Some(open)
+    }
+
+    /// Asks a node through the other ones, because only the link to it may be broken.
+    async fn ask_through_others(&self, to: NodeName) -> Option<PushStatuses> {
+        let parts = &self.shared.parts;
+        let mut others = parts.registry.nodes();
+        others.retain(|node| node.id.name != to);
+        let query = RelayedPushQuery {
+            to,
+            query: PushQuery(Some(self.queue.clone())),
+        };
+        let deadline = Instant::now() + PEER_TIMEOUT;
+        let asking = ask_living_nodes(
+            &self.peers,
+            &parts.identity,
+            &others,
+            &query,
+            || None,
+            deadline,
+        );
+        asking.await.into_iter().find_map(|(_, relayed)| relayed?)
     }
 
     async fn resolve_endpoint(&self) -> Result<Endpoint, String> {

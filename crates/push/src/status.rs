@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
-use sluice_types::{Offset, QueueName, TopicPartition};
+use sluice_types::{NodeName, Offset, QueueName, TopicPartition};
 
 /// What the push of a queue does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,4 +66,18 @@ impl PeerCall for PushQuery {
     const NAME: &'static str = "push-status";
 
     type Response = PushStatuses;
+}
+
+/// A query to a node to pass a [`PushQuery`] on to one that the sender cannot reach.
+#[derive(Serialize, Deserialize)]
+pub struct RelayedPushQuery {
+    pub to: NodeName,
+    pub query: PushQuery,
+}
+
+impl PeerCall for RelayedPushQuery {
+    const NAME: &'static str = "relayed-push-status";
+
+    /// `None` if that node does not respond either.
+    type Response = Option<PushStatuses>;
 }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use sluice_cluster::operations::Peers;
 use sluice_http::error::Code;
 use sluice_http::state::AppState;
 use sluice_http::tls::TlsMetrics;
 use sluice_monitor::{NodeSnapshot, RequestErrors};
+use sluice_raft::NodeState;
 
 use super::connections::ConnectionMetrics;
 
@@ -22,11 +24,15 @@ pub(super) fn connect(state: &Arc<AppState>, ports: ConnectionMetrics, tls: TlsM
 fn take(state: &AppState, ports: &ConnectionMetrics, tls: &TlsMetrics) -> NodeSnapshot {
     let membership = state.member.membership();
     let cluster = membership.map(|member| member.agent.cluster_condition());
+    let mut unreachable = state.monitor.registry().nodes();
+    unreachable
+        .retain(|node| node.state != NodeState::Dead && state.peers.is_unreachable(&node.id));
     NodeSnapshot {
         cluster: cluster.unwrap_or_default(),
         producers: state.guarded.producer_totals(),
         sessions: state.sessions.totals(),
         errors: request_errors(state),
+        unreachable_nodes: unreachable.into_iter().map(|node| node.id.name).collect(),
         is_kafka_unreachable: !state.node_health.reaches_kafka(),
         fenced_brokers: state.kafka.fenced_brokers(),
         delivered_messages: state.queues.metrics().delivered_messages(),

@@ -121,6 +121,9 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     query_route!(ClockQuery, |_, _| ClockQuery::respond()),
     query_route!(workers::WorkersQuery, workers::node_workers),
     query_route!(sluice_push::PushQuery, push::node_pushers),
+    PeerRoute::query::<sluice_push::RelayedPushQuery>(|call| {
+        Box::pin(call.serve_waiting_query(push::relay_query))
+    }),
 ];
 
 /// The part that operators have on the admin port.

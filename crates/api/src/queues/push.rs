@@ -1,10 +1,12 @@
 //! Configures and describes the push of a queue.
 
+use sluice_cluster::operations::Peers;
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
-use sluice_push::{PushQuery, PushState, PushStatuses, check_target};
+use sluice_push::{PushQuery, PushState, PushStatuses, RelayedPushQuery, check_target};
 use sluice_types::{PushSpec, QueueSpec, SecretName};
+use tokio::time::Instant;
 
 use crate::prelude::*;
 
@@ -273,6 +275,15 @@ impl PushDescription {
 
 pub(super) fn node_pushers(state: &AppState, query: &PushQuery) -> PushStatuses {
     state.pushers.statuses(query)
+}
+
+pub(super) async fn relay_query(
+    state: &AppState,
+    relayed: RelayedPushQuery,
+    deadline: Instant,
+) -> Option<PushStatuses> {
+    let node = state.monitor.registry().node(&relayed.to)?;
+    state.peers.ask(&node, &relayed.query, deadline).await
 }
 
 /// Asks all nodes about their pusher for this queue, or about all.

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use sluice_access_rules::{AccessDenied, Caller};
 use sluice_actors::{DeliveryAck, PollResponse, SessionError};
 use sluice_runtime::{Deadline, Reservation};
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{GroupId, NodeName, TopicName};
 use tokio::time::Instant;
 
 use super::{Applied, Effect, RequestTimes, TargetGone, TimeLimit};
@@ -156,6 +156,9 @@ pub enum CallError {
     Queue(#[from] queues::Error),
     #[error(transparent)]
     AccessDenied(#[from] AccessDenied),
+    /// The owner is alive, but the link to it is broken. No other owner will follow.
+    #[error("this node cannot reach the owner {0}")]
+    LinkBroken(NodeName),
     /// The recipient must be located again.
     #[error("the recipient is no longer served here")]
     TargetGone(TargetGone),

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_raft::{Node, NodeState};
-use sluice_types::{Epoch, NodeName};
+use sluice_types::{Epoch, NodeId, NodeName};
 use tokio::time::Instant;
 
 use super::{Addressed, Applied, Call, CodedError, OwnerCall};
@@ -28,6 +28,10 @@ pub trait Peers: Send + Sync + 'static {
         arguments: &C,
         deadline: Instant,
     ) -> impl Future<Output = Option<C::Response>> + Send;
+
+    /// Returns whether all calls to a node have failed for so long that it would have been declared
+    /// dead, if it had failed itself.
+    fn is_unreachable(&self, node: &NodeId) -> bool;
 
     /// Calls a node on behalf of a caller, and waits for the whole response until the call's
     /// `remote_deadline`. If the future is dropped, the other node drops the call.

@@ -20,6 +20,7 @@
 //!   it is not the owner, or it    NotHere     another attempt, when the local registry is up to
 //!     is shutting down                          date
 //!   unreachable                   NotHere     another attempt; the node is avoided for a moment
+//!   the same for long, and alive  NotHere     `owner_unavailable`, so that another node is tried
 //!   `no_quorum`                   CutOff      another attempt, if this node is not cut off too
 //!   `outcome_unknown`             Unknown     the same, except for `WriteOnce`
 //!   connection lost               Unknown     as for unreachable, except for `WriteOnce`
@@ -255,6 +256,16 @@ async fn forward<C: OwnerCall>(
             return Ok(None);
         }
         Err(PeerError::TimedOut) if effect.is_lasting() => return Err(CallError::OutcomeUnknown),
+        // Without an epoch, the call has no owner yet, and another node can be chosen.
+        Err(error)
+            if owner.epoch.is_some()
+                && peers.is_unreachable(&owner.node)
+                && ownership.is_alive_with(&owner.node) =>
+        {
+            call.routed.may_be_applied |=
+                error.applied() == Applied::Unknown && effect.is_lasting();
+            return Err(CallError::LinkBroken(owner.node.name));
+        }
         Err(PeerError::TimedOut) => return Err(Error::OwnerUnavailable.into()),
         Err(error) => {
             tracing::debug!(owner = %owner.node, %error, "forwarding failed");

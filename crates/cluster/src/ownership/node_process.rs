@@ -116,6 +116,13 @@ impl<H: SessionHost> Ownership<H> {
         }
     }
 
+    /// Returns whether the leader gets the heartbeats of this node and of another one.
+    pub(crate) fn is_alive_with(&self, other: &NodeId) -> bool {
+        let known = self.core.registry.node(&other.name);
+        let is_alive = known.is_some_and(|it| it.id == *other && it.state != NodeState::Dead);
+        is_alive && !self.core.identity.remaining_lease().is_zero()
+    }
+
     /// Waits until this incarnation of a node has ended, according to the local copy of the
     /// registry.
     pub async fn wait_until_dead(&self, node: &NodeId) {

@@ -15,7 +15,7 @@ use sluice_cluster::operations::{
 };
 use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest};
 use sluice_raft::SessionView;
-use sluice_types::{ConsumerId, Epoch, Limit, SessionSpec};
+use sluice_types::{ConsumerId, Epoch, Limit, NodeId, SessionSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -244,6 +244,10 @@ impl Peers for Link {
         _: Instant,
     ) -> Option<C::Response> {
         unreachable!("simulated nodes send no queries")
+    }
+
+    fn is_unreachable(&self, _: &NodeId) -> bool {
+        false
     }
 
     async fn forward<C: OwnerCall>(

@@ -24,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::heads::{CallHead, ResponseHead, ServedHead, encode};
+use super::links::Links;
 use super::resolver::own_report;
 use super::{ForwardMetrics, PeerResolver, credentials, peer_error};
 use crate::error::Problem;
@@ -43,6 +44,7 @@ pub struct PeerClient {
     reported_ip: Option<String>,
     response_budget: ResponseBudget,
     silent_since: Arc<Mutex<HashMap<NodeId, Instant>>>,
+    links: Arc<Links>,
     metrics: ForwardMetrics,
 }
 
@@ -84,6 +86,7 @@ impl PeerClient {
             reported_ip: own_report(cluster),
             response_budget,
             silent_since: Arc::default(),
+            links: Arc::new(Links::new(cluster.death_after)),
             metrics,
         }
     }
@@ -120,6 +123,7 @@ impl PeerClient {
         body.extend(call.attached.map(|records| records.json.clone()));
         let response = connection.call(&encode(&head), body).await;
         let response = response.map_err(failed)?;
+        self.links.note_response(&owner.node);
         let served = match decode_head(&response)? {
             ResponseHead::Served(served) => served,
             ResponseHead::Misdirected(epoch) => return Ok(PeerResponse::Misdirected(epoch)),
@@ -202,14 +206,25 @@ impl Peers for PeerClient {
             let connection = connecting.await.ok()?;
             let mut head = CallHead::of_node(C::NAME, node.id.incarnation, deadline);
             head.reported_ip.clone_from(&self.reported_ip);
-            let response = connection.call(&encode(&head), body).await.ok()?;
+            connection.call(&encode(&head), body).await.ok()
+        };
+        let Ok(Some(response)) = timeout_at(deadline, asking).await else {
+            self.links.note_failure(&node.id);
+            return None;
+        };
+        self.links.note_response(&node.id);
+        let reading = async {
             let ResponseHead::Served(served) = decode_head(&response).ok()? else {
                 return None;
             };
             let (mut body, _) = response.read().await.ok()?;
             take_result(&served, &mut body).ok()
         };
-        timeout_at(deadline, asking).await.ok()?
+        timeout_at(deadline, reading).await.ok()?
+    }
+
+    fn is_unreachable(&self, node: &NodeId) -> bool {
+        self.links.is_broken(node)
     }
 
     async fn forward<C: OwnerCall>(

@@ -140,6 +140,22 @@ impl IncomingCall<'_> {
         Ok(Returned::new(Ok(respond(state, &body.arguments)))?)
     }
 
+    /// Serves a query whose response needs other nodes. `respond` also gets the caller's deadline.
+    ///
+    /// # Errors
+    /// Those of [`serve_query`](Self::serve_query).
+    pub async fn serve_waiting_query<Q: PeerCall>(
+        self,
+        respond: impl AsyncFnOnce(&AppState, Q, Instant) -> Q::Response,
+    ) -> Result<Returned, CallError> {
+        let state = self.state;
+        let deadline = self.head.times(self.received_at).remote_deadline;
+        let body = self.read::<Q>().await?;
+        Ok(Returned::new(Ok(
+            respond(state, body.arguments, deadline).await
+        ))?)
+    }
+
     async fn serve_call<C>(self) -> Result<Returned, CallError>
     where
         C: OwnerCall,

@@ -58,6 +58,12 @@ impl From<CallError> for Problem {
             CallError::Session(error) => error.into(),
             CallError::Queue(error) => error.into(),
             CallError::AccessDenied(denied) => denied.into(),
+            CallError::LinkBroken(owner) => Self::new(
+                Code::OwnerUnavailable,
+                format!(
+                    "This node cannot reach {owner}, which must serve the request and is running; try again on another node."
+                ),
+            ),
             CallError::TargetGone(_) => ownership::Error::OwnerUnavailable.into(),
             CallError::TimedOut => kafka_timeout(),
             CallError::OutcomeUnknown => Self::new(

@@ -3,6 +3,7 @@
 //! ```text
 //! forwarding.rs               requests are forwarded to the owner
 //! broken_responses.rs         the connection breaks during a forwarded response
+//! broken_link.rs              two followers cannot reach each other
 //! slow_clients.rs             clients that read a forwarded response slowly, or not at all
 //! stale_registry.rs           the entry node's copy of the registry is outdated
 //! owner_change.rs             the owner is lost and there is no new one yet
@@ -12,6 +13,7 @@
 //! ```
 
 mod assigned_sessions;
+mod broken_link;
 mod broken_responses;
 mod expiry_without_majority;
 mod forwarding;

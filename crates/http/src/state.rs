@@ -10,7 +10,7 @@ use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
 use crate::overload::Windows;
-use crate::peer::{ForwardMetrics, PeerClient, credentials};
+use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, credentials};
 use crate::readiness::ReadinessLog;
 use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
@@ -38,6 +38,7 @@ pub struct AppState {
     pub peers: PeerClient,
     /// The server for the calls of other nodes.
     pub peer_server: sluice_transport::Server,
+    pub(crate) open_calls: OpenCalls,
 }
 
 impl AppState {
@@ -70,6 +71,7 @@ impl AppState {
                 credentials(&config.cluster),
                 config.limits.connections() as usize,
             ),
+            open_calls: OpenCalls::default(),
             services,
         })
     }

@@ -240,6 +240,12 @@ impl RequestPermit {
         Ok(())
     }
 
+    /// Returns how many permits its port has left.
+    pub(crate) fn free_permits(&self) -> u64 {
+        let connection = self.connection.as_ref();
+        connection.map_or(u64::MAX, |it| it.state().permits.free())
+    }
+
     /// Returns the principal in whose share the permit counts.
     pub(crate) fn principal(&self) -> Option<PrincipalName> {
         let held = self.held.get()?;

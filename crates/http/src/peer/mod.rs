@@ -12,6 +12,7 @@
 mod arguments;
 mod client;
 pub(crate) mod heads;
+mod kinds;
 mod links;
 mod metrics;
 mod raft;
@@ -23,6 +24,7 @@ pub(crate) mod socket;
 mod tests;
 
 pub use client::{AccessRulesQuery, PeerClient};
+pub(crate) use kinds::OpenCalls;
 pub use metrics::ForwardMetrics;
 pub use raft::RaftTransport;
 pub(crate) use resolver::PeerResolver;

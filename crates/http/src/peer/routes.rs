@@ -167,7 +167,17 @@ impl IncomingCall<'_> {
         let mut routed = RoutedRequest::from_other_node(self.caller.clone());
         routed.refusal = head.refusal();
         let mut gate = Gate::new(self.when_busy);
-        gate.permit = self.permit.take(self.caller.sharing_principal());
+        let open = match self.when_busy {
+            WhenBusy::Refuse(kind) => state
+                .open_calls
+                .open(kind, self.permit.free_permits())
+                .map(Some),
+            WhenBusy::Serve | WhenBusy::Acknowledge => Ok(None),
+        };
+        gate.permit = match &open {
+            Ok(_) => self.permit.take(self.caller.sharing_principal()),
+            Err(limit) => Err(*limit),
+        };
         if routed.refusal.is_some() {
             gate.never_wait();
         }

@@ -5,6 +5,7 @@
 //! broken_responses.rs         the connection breaks during a forwarded response
 //! broken_link.rs              two followers cannot reach each other
 //! slow_clients.rs             clients that read a forwarded response slowly, or not at all
+//! waiting_calls.rs            more forwarded requests wait than the owner has permits
 //! stale_registry.rs           the entry node's copy of the registry is outdated
 //! owner_change.rs             the owner is lost and there is no new one yet
 //! no_majority.rs              no majority of the nodes is reachable
@@ -21,6 +22,7 @@ mod no_majority;
 mod owner_change;
 mod slow_clients;
 mod stale_registry;
+mod waiting_calls;
 
 use std::time::Duration;
 

@@ -267,7 +267,9 @@ fn add_rows(
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    let cluster = DirectCluster::start(3, TestNode::builder().kafka(kafka)).await?;
+    // Otherwise the sessions would move to their entry node.
+    let settings = TestNode::builder().env("SLUICE_CLUSTER__FOLLOW_CLIENTS", "false");
+    let cluster = DirectCluster::start(3, settings.kafka(kafka)).await?;
     let ways = RequestPaths::new(cluster)?;
     let small = FilledTopic::create(kafka, 1, 10_000, 100).await?;
     let large = FilledTopic::create(kafka, 8, options.large_records, 1024).await?;

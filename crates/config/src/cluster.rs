@@ -11,7 +11,9 @@ use crate::key::Kind;
 use crate::raw::Env;
 use crate::secret::Secret;
 use crate::section::{SectionParser, section};
-use crate::value::{HostPort, address, duration, file, list, number, path, size, text, trimmed};
+use crate::value::{
+    HostPort, address, boolean, duration, file, list, number, path, size, text, trimmed,
+};
 
 section! {
     /// The identity of this node, and the cluster that it belongs to.
@@ -61,6 +63,9 @@ section! {
         pub death_after: Duration = long_duration().default("5s"),
         /// A node that is no longer a voter is removed after being absent for this time.
         pub forget_after: Duration = long_duration().default("10min"),
+        /// Whether a busy session [moves](../operate/sizing.md#a-session-follows-its-client) to the
+        /// node that its requests reach.
+        pub follow_clients: bool = boolean().default(true),
         /// The number of Raft log entries between two snapshots.
         pub snapshot_every: u64 = number(50..=1_000_000).default(5000),
         /// The highest protocol version that the node offers. Set it before an

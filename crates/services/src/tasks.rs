@@ -75,6 +75,10 @@ impl Services {
                 "handovers",
                 self.ownership.run_handovers(agent.clone(), moves),
             );
+            if self.config.cluster.follow_clients {
+                let following = self.ownership.clone().follow_clients(agent.clone());
+                tasks.spawn("follow_clients", following);
+            }
         }
         let recovering = self.transaction_recovery.clone().run(
             self.guarded.transactions.clone(),

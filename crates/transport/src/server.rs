@@ -69,6 +69,8 @@ struct ServedCall {
 
 /// The request of another node.
 pub struct Request {
+    /// The name with which its node has authenticated itself.
+    pub sender: NodeName,
     pub head: Bytes,
     pub body: IncomingBody,
     /// When its frame was read from the connection.
@@ -203,6 +205,7 @@ impl<S: Stream> AcceptedConnection<S> {
                         return Ok(());
                     };
                     let request = Request {
+                        sender: caller.clone(),
                         head: Bytes::copy_from_slice(message.head),
                         body: IncomingBody::new(&link, call, message),
                         received_at: Instant::now(),

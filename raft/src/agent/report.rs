@@ -8,6 +8,7 @@ use sluice_types::{ConsumerId, NodeId};
 use super::NodeAgent;
 use crate::net::frame::{HeartbeatSummary, RequestBody, Response};
 use crate::placement::{ClusterLoad, choose_destinations};
+use crate::rebalance::RequestedMove;
 use crate::{ClusterId, ConsensusStatus, Node, RaftId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +127,23 @@ impl NodeAgent {
         choose_destinations(ready, sessions.iter().cloned())
     }
 
+    /// Returns those of the wanted moves of this node's sessions after which the leader would not
+    /// rebalance, and no more than it would request at a time.
+    pub async fn balanced_moves(&self, wanted: Vec<RequestedMove>) -> Vec<RequestedMove> {
+        let mut loads = self.load_of_all().await;
+        let own = self.status().node;
+        let policy = self.options.rebalance_policy;
+        let possible = wanted
+            .into_iter()
+            .filter(|it| loads.move_if_balanced(&own, &it.to, policy));
+        possible.take(policy.max_moves).collect()
+    }
+
     async fn load_of_others(&self) -> ClusterLoad {
+        self.load_of_all().await.without(&self.status().node)
+    }
+
+    async fn load_of_all(&self) -> ClusterLoad {
         let heartbeat_summaries = self.heartbeat_summaries().await;
         // A node from which the leader has no heartbeat yet counts as able.
         let is_ready = |node: &NodeId| {
@@ -134,8 +151,7 @@ impl NodeAgent {
                 .get(node)
                 .is_none_or(|seen| seen.is_ready)
         };
-        let loads = ClusterLoad::of(&self.consensus.replica.read(), is_ready);
-        loads.without(&self.status().node)
+        ClusterLoad::of(&self.consensus.replica.read(), is_ready)
     }
 
     /// Returns the leader's summaries of the nodes' heartbeats, and this node's summary of itself.

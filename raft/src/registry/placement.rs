@@ -97,6 +97,27 @@ impl ClusterLoad {
         }
     }
 
+    /// Counts a session as moved, if the destination can take it and [`plan_rebalance`] would move
+    /// nothing afterwards. Returns whether it has.
+    pub(crate) fn move_if_balanced(
+        &mut self,
+        from: &NodeId,
+        to: &NodeId,
+        policy: RebalancePolicy,
+    ) -> bool {
+        let can_take = |load: &NodeLoad| load.node == *to && load.is_ready && load.has_capacity();
+        if !self.nodes.iter().any(can_take) {
+            return false;
+        }
+        let mut after = self.clone();
+        after.move_session(from, to);
+        let is_balanced = plan_rebalance(&after, policy).is_empty();
+        if is_balanced {
+            *self = after;
+        }
+        is_balanced
+    }
+
     /// Counts one more session on this node. This only affects the choice: it never makes a node
     /// full.
     pub(crate) fn add_pending_session(&mut self, node: &NodeId) {

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
+use super::following::RequestEntries;
 use super::host::{RunningSession, SessionHost};
 use super::locate::WaitingRequests;
 use super::observer::{SessionChange, SessionObserver};
@@ -39,6 +40,7 @@ pub(super) struct Core<H> {
     supervisor: Mutex<Supervisor>,
     pending_subscribes: PendingSubscribes,
     pub(super) waiting_requests: WaitingRequests,
+    pub(super) request_entries: RequestEntries,
     pub(super) pending_placements: PendingPlacements,
     /// The duration of handovers. Set when the metric is registered.
     pub(super) handover_seconds: OnceLock<Histogram>,
@@ -71,6 +73,7 @@ impl<H: SessionHost> Core<H> {
             supervisor: Mutex::default(),
             pending_subscribes: PendingSubscribes::default(),
             waiting_requests: WaitingRequests::default(),
+            request_entries: RequestEntries::default(),
             pending_placements: PendingPlacements::default(),
             handover_seconds: OnceLock::new(),
             audit: OnceLock::new(),

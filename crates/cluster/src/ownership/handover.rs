@@ -118,7 +118,10 @@ pub(super) async fn run<H: SessionHost>(
 
 /// Starts the handovers that the leader requests. There are only a few at a time. The leader
 /// requests failed ones again. A drain does not wait for them.
-fn start_requested_moves<H: SessionHost>(core: &Arc<Core<H>>, moves: Vec<RequestedMove>) {
+pub(super) fn start_requested_moves<H: SessionHost>(
+    core: &Arc<Core<H>>,
+    moves: Vec<RequestedMove>,
+) {
     for RequestedMove { claim, to } in moves {
         let session = core.registry.lookup(&claim.id);
         let is_valid = |session: &SessionView| {

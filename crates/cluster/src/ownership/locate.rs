@@ -58,6 +58,7 @@ pub(super) async fn find_session<H: SessionHost>(
         None => None,
     };
     let found = locate(core, id, deadline, request, ended_claim.as_ref()).await?;
+    core.request_entries.count(id, request.entry_node());
     request.session_found(found.session.clone());
     let span = tracing::Span::current();
     span.record("group", found.session.spec.group_id.as_str());

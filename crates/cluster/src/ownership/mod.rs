@@ -18,6 +18,7 @@ mod capacity;
 mod core;
 mod deletion;
 mod error;
+mod following;
 mod handover;
 mod host;
 mod locate;
@@ -154,11 +155,12 @@ impl<H: SessionHost> Ownership<H> {
         self.core.observe(&session.session, change);
     }
 
-    /// Registers the metrics of handovers.
+    /// Registers the metrics of handovers and of forwarded requests.
     ///
     /// # Errors
     /// If a metric with one of the names is already registered.
     pub fn register_metrics(&self, metrics: &prometheus::Registry) -> prometheus::Result<()> {
+        self.core.request_entries.register_metrics(metrics)?;
         handover::register_metrics(&self.core, metrics)
     }
 

@@ -73,7 +73,8 @@ impl RequestWatch {
 #[derive(Clone, Debug)]
 pub struct RoutedRequest {
     caller: Caller,
-    is_forwarded: bool,
+    /// The node that has forwarded the request.
+    entry_node: Option<NodeName>,
     avoided: Vec<(NodeId, Instant)>,
     /// The session that was found last on this node.
     found: Option<SessionView>,
@@ -95,7 +96,7 @@ impl RoutedRequest {
     pub const fn from_client(caller: Caller) -> Self {
         Self {
             caller,
-            is_forwarded: false,
+            entry_node: None,
             avoided: Vec::new(),
             found: None,
             left: None,
@@ -108,9 +109,9 @@ impl RoutedRequest {
 
     /// Creates the state of a request that another node forwarded. It is not forwarded again,
     /// because it could go round in circles.
-    pub fn from_other_node(caller: Caller) -> Self {
+    pub fn from_other_node(caller: Caller, entry_node: NodeName) -> Self {
         Self {
-            is_forwarded: true,
+            entry_node: Some(entry_node),
             ..Self::from_client(caller)
         }
     }
@@ -132,7 +133,11 @@ impl RoutedRequest {
 
     /// Returns whether another node forwarded the request.
     pub fn is_forwarded(&self) -> bool {
-        self.is_forwarded
+        self.entry_node.is_some()
+    }
+
+    pub(super) fn entry_node(&self) -> Option<&NodeName> {
+        self.entry_node.as_ref()
     }
 
     /// Watches this request. It ends when it and the clones that are made from now on are dropped.

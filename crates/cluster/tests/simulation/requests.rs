@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{TICK, now};
 use crate::network::{ConnectionError, Link, call, network, number_at};
-use crate::node::Node;
+use crate::node::{Node, name};
 use crate::session::Host;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ pub(crate) fn send(
                 tokio::select! {
                     biased;
                     _ = closed => Err(Failure::OutcomeUnknown),
-                    response = serve(&node, request, from.is_some(), elapsed) => response,
+                    response = serve(&node, request, from, elapsed) => response,
                 }
             };
             serving.boxed()
@@ -124,7 +124,7 @@ pub(crate) fn send(
     })
 }
 
-async fn serve(node: &Node, request: Request, is_forwarded: bool, elapsed: Duration) -> Response {
+async fn serve(node: &Node, request: Request, from: Option<usize>, elapsed: Duration) -> Response {
     let _running = node.requests.read().await;
     let began = now();
     let received_at = Instant::now() - elapsed;
@@ -133,8 +133,8 @@ async fn serve(node: &Node, request: Request, is_forwarded: bool, elapsed: Durat
         times,
         ..Call::new(Caller::UNRESTRICTED, None)
     };
-    if is_forwarded {
-        call.routed = RoutedRequest::from_other_node(Caller::UNRESTRICTED);
+    if let Some(from) = from {
+        call.routed = RoutedRequest::from_other_node(Caller::UNRESTRICTED, name(from));
     }
     let addressed = Addressed {
         to: request.clone(),

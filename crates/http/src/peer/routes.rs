@@ -15,7 +15,7 @@ use sluice_cluster::operations::{
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::Reservation;
 use sluice_transport::IncomingBody;
-use sluice_types::Limit;
+use sluice_types::{Limit, NodeName};
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -114,6 +114,7 @@ pub struct IncomingCall<'a> {
     pub(super) state: &'a AppState,
     pub(super) head: &'a CallHead,
     pub(super) body: IncomingBody,
+    pub(super) entry_node: NodeName,
     pub(super) received_at: Instant,
     pub(super) caller: Caller,
     pub(super) when_busy: WhenBusy,
@@ -164,7 +165,8 @@ impl IncomingCall<'_> {
         let state = self.state;
         let head = self.head;
         let times = head.times(self.received_at);
-        let mut routed = RoutedRequest::from_other_node(self.caller.clone());
+        let mut routed =
+            RoutedRequest::from_other_node(self.caller.clone(), self.entry_node.clone());
         routed.refusal = head.refusal();
         let mut gate = Gate::new(self.when_busy);
         let open = match self.when_busy {

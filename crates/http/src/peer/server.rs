@@ -271,6 +271,7 @@ impl PeerService {
             state: &self.state,
             head,
             body: request.body,
+            entry_node: request.sender,
             received_at: request.received_at,
             caller,
             when_busy: route.when_busy,

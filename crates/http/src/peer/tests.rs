@@ -56,6 +56,7 @@ async fn read_large_call(
         state: owner,
         head: &head,
         body: call.body,
+        entry_node: call.sender,
         received_at: call.received_at,
         caller: Caller::UNRESTRICTED,
         when_busy,

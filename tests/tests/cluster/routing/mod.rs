@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! forwarding.rs               requests are forwarded to the owner
+//! following.rs                a busy session moves to its entry node
 //! broken_responses.rs         the connection breaks during a forwarded response
 //! broken_link.rs              two followers cannot reach each other
 //! slow_clients.rs             clients that read a forwarded response slowly, or not at all
@@ -17,6 +18,7 @@ mod assigned_sessions;
 mod broken_link;
 mod broken_responses;
 mod expiry_without_majority;
+mod following;
 mod forwarding;
 mod no_majority;
 mod owner_change;

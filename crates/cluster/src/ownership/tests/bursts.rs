@@ -101,7 +101,8 @@ async fn a_waiting_subscribe_finds_the_session_that_another_node_has_placed() {
     burst(&node, "shop", "orders", 200);
     let started_at = Instant::now();
     let request = request_of("shop");
-    let forwarded = RoutedRequest::from_other_node(request.caller().clone());
+    let forwarded =
+        RoutedRequest::from_other_node(request.caller().clone(), "entry".parse().unwrap());
     let waiting = tokio::spawn(subscribe_as(node.ownership.clone(), request));
     let placed = tokio::spawn(subscribe_as(node.ownership.clone(), forwarded));
     assert_eq!(errors_of(vec![waiting, placed]).await, []);

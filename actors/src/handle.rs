@@ -9,7 +9,7 @@ use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_types::{Claim, CreationStamp, Handover, Offsets, Partitions, SessionSpec, Timestamp};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout_at;
 
 use crate::session::{
@@ -17,8 +17,8 @@ use crate::session::{
     SessionReply, SessionRequest,
 };
 use crate::{
-    Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
-    Seek, SessionError, SessionSnapshot, WriteAndCommit,
+    Assignment, Commit, Committed, LeftOutTopics, PollRequest, PollResponse, Positions,
+    ReadySession, ResumeFrom, Seek, SessionError, SessionSnapshot, TopicChange, WriteAndCommit,
 };
 
 /// How long after its deadline a request still waits for the session's own response.
@@ -73,7 +73,7 @@ pub struct SessionHandle(Arc<SessionHandleInner>);
 
 struct SessionHandleInner {
     claim: Claim,
-    spec: SessionSpec,
+    spec: watch::Receiver<Arc<SessionSpec>>,
     actor: Addr<SessionActor>,
     end_reason: Arc<OnceLock<EndReason>>,
 }
@@ -82,7 +82,7 @@ impl SessionHandle {
     /// Creates the handle of a session's actor. `end_reason` is set before the actor has ended.
     pub(crate) fn new(
         claim: Claim,
-        spec: SessionSpec,
+        spec: watch::Receiver<Arc<SessionSpec>>,
         actor: Addr<SessionActor>,
         end_reason: Arc<OnceLock<EndReason>>,
     ) -> Self {
@@ -99,9 +99,9 @@ impl SessionHandle {
         &self.0.claim
     }
 
-    /// Returns the session's settings, which the client chose when it subscribed.
-    pub fn spec(&self) -> &SessionSpec {
-        &self.0.spec
+    /// Returns the session's settings, with the topics that it has now.
+    pub fn spec(&self) -> Arc<SessionSpec> {
+        self.0.spec.borrow().clone()
     }
 
     /// Waits until the group has assigned partitions and the session can read from them. At the
@@ -208,6 +208,28 @@ impl SessionHandle {
     ) -> Result<Assignment, SessionError> {
         self.run_op(deadline, |reply| ClientOp::Assign(partitions, reply))
             .await
+    }
+
+    /// Changes the topics of a subscribed session while it stays in its group. It keeps its partitions
+    /// and positions in the topics that stay. Does not renew the session.
+    ///
+    /// # Errors
+    /// [`SessionError::HandoverInProgress`] if another change has come first,
+    /// [`SessionError::NoQuorum`], [`Error::OutcomeUnknown`].
+    pub async fn change_topics(
+        &self,
+        change: TopicChange,
+        deadline: Deadline,
+    ) -> Result<(), SessionError> {
+        self.run_op(deadline, |reply| {
+            ClientOp::ChangeTopics(Box::new(change), reply)
+        })
+        .await
+    }
+
+    /// Notes for operators which topics the session's pattern leaves out.
+    pub fn note_left_out(&self, topics: LeftOutTopics) {
+        self.0.actor.do_send(SessionRequest::NoteLeftOut(topics));
     }
 
     /// Renews the session, for a request that would not do that itself.

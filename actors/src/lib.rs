@@ -21,9 +21,9 @@ pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use metrics::SessionTotals;
 pub use request::{
     Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
-    Seek, SessionSnapshot, SharedPoll, SnapshotState, WriteAndCommit,
+    Seek, SessionSnapshot, SharedPoll, SnapshotState, TopicChange, WriteAndCommit,
 };
 pub use session::{DeliveryAck, GroupMembershipOperation, ResponseSummary, ResponseWriter};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};
 pub use sessions::{Sessions, SessionsConfig};
-pub use status::{PartitionStatus, SessionStatus};
+pub use status::{ClientStop, LeftOutTopics, PartitionStatus, SessionStatus, SlowClient};

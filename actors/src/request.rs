@@ -10,9 +10,10 @@ use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
 use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_types::{
-    AssignmentMode, Claim, NodeId, Offset, Offsets, PartitionMap, Partitions, PrincipalName,
-    SessionSpec, Timestamp, TopicName,
+    AssignmentMode, Claim, NewSubscription, NodeId, Offset, Offsets, PartitionMap, Partitions,
+    PrincipalName, SessionSpec, Timestamp, TopicName,
 };
+use tokio::time::Instant;
 
 use crate::session::{DeliveryAck, ResponseWriter};
 
@@ -109,8 +110,8 @@ pub struct WriteAndCommit {
 pub struct Committed {
     /// The offsets that the broker has acknowledged.
     pub offsets: Offsets,
-    /// Requested partitions that are not assigned to the session, or whose offset is from before an
-    /// operator's seek. They were not committed.
+    /// Requested partitions that the session has lost or that no longer exist, or whose offset is from
+    /// before an operator's seek. They were not committed.
     #[serde(skip_serializing_if = "Partitions::is_empty")]
     pub not_assigned: Partitions,
     pub generation: i32,
@@ -129,6 +130,17 @@ pub enum Seek {
         targets: Offsets,
         expected: PartitionMap<Option<Offset>>,
     },
+}
+
+/// A change of the topics of a running session.
+#[derive(Clone, Debug)]
+pub struct TopicChange {
+    /// The specification from which the change was made.
+    pub replaces: SessionSpec,
+    /// Only its topics and its options may differ from `replaces`.
+    pub subscription: NewSubscription,
+    /// When the Kafka consumer joins its group with the new topics.
+    pub subscribe_at: Instant,
 }
 
 /// The partitions that a session has.

@@ -1,10 +1,14 @@
 //! Defines the trait through which sessions use the registry.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use sluice_kafka::SessionMetadata;
-use sluice_types::{Claim, KnownTopics, PartitionMap, Partitions, SeekSeq, StartOverride};
+use sluice_types::{
+    Claim, GroupId, KnownTopics, NewSubscription, PartitionMap, Partitions, SeekSeq, StartOverride,
+    Timestamp,
+};
 
 /// Whether a node still owns a session, as the registry's response about its claim.
 #[derive(Clone, Debug)]
@@ -79,5 +83,25 @@ pub trait SessionRegistry: Send + Sync + 'static {
         partitions: Partitions,
         revision: u32,
         start_overrides: PartitionMap<StartOverride>,
+    ) -> Result<(), SessionRegistryError>;
+
+    /// Replaces the topics and options of a subscribed session, and stores `seq` like the number of a
+    /// seek.
+    async fn record_subscription(
+        &self,
+        claim: &Claim,
+        seq: SeekSeq,
+        subscription: NewSubscription,
+    ) -> Result<(), SessionRegistryError>;
+
+    /// Returns the most records in the first response of a session of this group, if there is a limit.
+    fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32>;
+
+    /// Sets or lifts the [`response_limit`](Self::response_limit) of the session's group.
+    async fn record_response_limit(
+        &self,
+        claim: &Claim,
+        max_records: Option<NonZeroU32>,
+        now: Timestamp,
     ) -> Result<(), SessionRegistryError>;
 }

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use sluice_kafka::{Error, Kafka};
 use sluice_runtime::{Admission, Budget, Deadline, ResponseBudget};
-use sluice_types::{Claim, Clock, ConsumerId, Offsets};
-use tokio::sync::mpsc;
+use sluice_types::{Claim, Clock, ConsumerId};
+use tokio::sync::{mpsc, watch};
 
 use crate::handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 use crate::metrics::Metrics;
@@ -123,12 +123,12 @@ impl Sessions {
         let events = self.0.events.clone();
         let on_end = self.on_end(claim.clone());
         let guard = EndGuard::new(claim.clone(), end_reason.clone(), events, on_end);
-        let spec = request.spec.clone();
+        let (spec_sender, spec) = watch::channel(Arc::new(request.spec.clone()));
         let env = self.0.env.clone();
         let index = self.0.next_arbiter.fetch_add(1, Ordering::Relaxed) as usize;
         let arbiter = &self.0.arbiters[index % self.0.arbiters.len()];
         let actor = SessionActor::start_in_arbiter(arbiter, move |_| {
-            SessionActor::new(env, request, admission, guard)
+            SessionActor::new(env, request, admission, guard, spec_sender)
         });
         SessionHandle::new(claim, spec, actor, end_reason)
     }
@@ -178,8 +178,8 @@ impl Sessions {
     }
 
     /// Returns the sessions whose clients have stopped or restarted since the last call without
-    /// committing all that they had got, with the first such offset of each partition.
-    pub fn take_uncommitted(&self) -> HashMap<ConsumerId, Offsets> {
+    /// committing all that they had got.
+    pub fn take_uncommitted(&self) -> HashMap<ConsumerId, crate::ClientStop> {
         std::mem::take(&mut *self.0.env.uncommitted.lock())
     }
 

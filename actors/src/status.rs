@@ -6,14 +6,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_types::{ConsumerId, Epoch, Offset, Offsets, TopicPartition};
+use sluice_types::{ConsumerId, Epoch, Offset, Offsets, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 pub(crate) type Statuses = Mutex<HashMap<ConsumerId, Arc<SessionStatus>>>;
 
-/// The first delivered record of each partition that a client had not committed when it stopped or
-/// restarted.
-pub(crate) type Uncommitted = Mutex<HashMap<ConsumerId, Offsets>>;
+pub(crate) type Uncommitted = Mutex<HashMap<ConsumerId, ClientStop>>;
+
+/// A client that has stopped or restarted without committing all that it had got.
+#[derive(Debug)]
+pub struct ClientStop {
+    /// The first such record of each partition.
+    pub offsets: Offsets,
+    /// Whether its session has expired. Otherwise the client has deleted it, or subscribed again.
+    pub has_expired: bool,
+}
+
+/// The topics that a session's pattern matches, but that it does not read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeftOutTopics {
+    /// Kafka's ACLs do not let the session read these.
+    pub unreadable: Vec<TopicName>,
+    /// How many the session has no room for.
+    pub over_limit: usize,
+}
+
+/// A client whose responses are kept small, because it would need too long for larger ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowClient {
+    pub time_per_record: Duration,
+    /// The records that it processes in half of its session timeout.
+    pub max_records: u32,
+}
 
 /// The state of a session, at most a second ago.
 #[derive(Debug)]
@@ -34,6 +58,10 @@ pub struct SessionStatus {
     /// The error from Kafka that keeps it from joining its group or from reading.
     pub kafka_error: Option<String>,
     pub partitions: Vec<PartitionStatus>,
+    pub left_out: LeftOutTopics,
+    /// Topics that the group's leader has assigned to it without a subscription. It does not read them.
+    pub unsubscribed: Vec<TopicName>,
+    pub slow_client: Option<SlowClient>,
 }
 
 #[derive(Debug)]

@@ -126,6 +126,7 @@ fn new_session(number: usize, owner: NodeId) -> Result<NewSession, BoxError> {
         creation_stamp: CreationStamp::random(),
         spec,
         session_limit: None,
+        group_partition_counts: Default::default(),
         owner,
         created_at: Timestamp::from_millis(1_700_000_000_000),
         known_topics: KnownTopics::with_partition_counts(

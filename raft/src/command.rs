@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    Claim, ConsumerId, CreationStamp, Epoch, Handover, Incarnation, KnownTopics, NodeId,
-    PartitionMap, Partitions, PrincipalName, QueueName, QueueSpec, Right, SeekSeq, SessionOptions,
+    Claim, ConsumerId, CreationStamp, Epoch, Handover, Incarnation, KnownTopics, NewSubscription,
+    NodeId, PartitionMap, Partitions, PrincipalName, QueueName, QueueSpec, Right, SeekSeq,
     SessionSpec, StartOverride, Timestamp, TopicName,
 };
 
@@ -58,12 +59,15 @@ pub enum Command {
         /// The start positions of these partitions. All earlier overrides are removed.
         start_overrides: PartitionMap<StartOverride>,
     },
-    /// Gives a session other topics, and a new epoch. Its member must have left the group. A
-    /// manually assigned session becomes a subscribed one.
+    /// Gives a session another specification, and a new epoch. If the topics change, its member must
+    /// have left the group. A manually assigned session becomes a subscribed one.
     Resubscribe {
         /// The session, with the epoch that its owner knows.
         claim: Claim,
+        /// The principal and the group stay as they are.
         subscription: NewSubscription,
+        /// The positions of the session, of which those in the new topics are kept.
+        handover: Option<Handover>,
     },
     /// Adds partition counts and ids of topics to those that a session knows.
     RecordTopics {
@@ -190,23 +194,27 @@ pub enum Command {
         /// Whether rebalancing leaves the queue on that node.
         is_pinned: bool,
     },
+    /// Gives a subscribed session other topics and options under the same epoch, because its Kafka
+    /// consumer changes its subscription.
+    ChangeTopics {
+        /// The session, with the epoch that its owner knows.
+        claim: Claim,
+        /// The change is numbered like a seek, so that a late copy cannot undo a later change.
+        seq: SeekSeq,
+        subscription: NewSubscription,
+    },
+    /// Sets or lifts the limit on the responses with which the next sessions of a group begin.
+    LimitResponses {
+        /// A session of the group that is ending, with the epoch that its owner knows.
+        claim: Claim,
+        max_records: Option<NonZeroU32>,
+        /// When the session began to end.
+        at: Timestamp,
+    },
     /// Stands for a command that a later release adds.
     #[cfg(test)]
     #[serde(serialize_with = "sluice_types::Since::<2>::unit")]
     OfVersion2,
-}
-
-/// What a session reads from now on.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NewSubscription {
-    pub topics: Vec<TopicName>,
-    pub options: SessionOptions,
-    /// The new [`Session::initial_partition_counts`](crate::Session::initial_partition_counts).
-    pub initial_partition_counts: BTreeMap<TopicName, i32>,
-    /// The new [`Session::known_topics`](crate::Session::known_topics).
-    pub known_topics: KnownTopics,
-    /// The positions of the session, of which those in `topics` are kept.
-    pub handover: Option<Handover>,
 }
 
 /// A session that the registry should create.
@@ -226,6 +234,9 @@ pub struct NewSession {
     pub created_at: Timestamp,
     /// Its topics as they are now.
     pub known_topics: KnownTopics,
+    /// The [initial partition counts](crate::Session::initial_partition_counts) of the topics that have
+    /// appeared or grown since its group began to read.
+    pub group_partition_counts: BTreeMap<TopicName, i32>,
 }
 
 /// The move of one session to a new owner.

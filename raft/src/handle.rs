@@ -1,5 +1,6 @@
 //! Reads and changes the registry for a node.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,6 +143,12 @@ impl RegistryHandle {
     pub fn lost_rights(&self, id: &ConsumerId, now: Timestamp) -> Option<LostRights> {
         let registry = self.inner.replica.read();
         registry.lost_rights(id, now).cloned()
+    }
+
+    /// Returns the most records in the first response of a new session of this group, from this
+    /// node's replica.
+    pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
+        self.inner.replica.read().response_limit(group, now)
     }
 
     /// Counts the sessions that other nodes own and whose handover they have not used yet, from

@@ -146,6 +146,8 @@ fn affected_node(command: &Command) -> Option<NodeName> {
         | Command::Move { .. }
         | Command::HandoverUsed { .. }
         | Command::Resubscribe { .. }
+        | Command::ChangeTopics { .. }
+        | Command::LimitResponses { .. }
         | Command::RaiseVersion { .. }
         | Command::Recover { .. }
         | Command::PutQueue { .. }

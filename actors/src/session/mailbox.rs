@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use super::operations::ClientOp;
 use super::operations::ending::EndOp;
 use crate::{
-    Assignment, PollRequest, PollResponse, ReadySession, ResumeFrom, SessionError, SessionSnapshot,
+    Assignment, LeftOutTopics, PollRequest, PollResponse, ReadySession, ResumeFrom, SessionError,
+    SessionSnapshot,
 };
 
 /// A request to a session.
@@ -28,6 +29,7 @@ pub(crate) enum SessionRequest {
     /// Serves requests again, because the session is not moved.
     Resume,
     Renew,
+    NoteLeftOut(LeftOutTopics),
     #[cfg(feature = "test-util")]
     Panic(SessionReply<()>),
 }
@@ -47,6 +49,15 @@ impl SessionRequest {
         }
     }
 
+    /// Returns whether the request shows that the client has processed the latest response.
+    pub(super) fn follows_response(&self) -> bool {
+        match self {
+            Self::Poll(..) => true,
+            Self::Op(op @ (ClientOp::Commit(_) | ClientOp::Transaction(..))) => op.renews_session(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the client no longer waits for the response, so that the request must change
     /// nothing.
     pub(super) fn is_client_gone(&self) -> bool {
@@ -57,7 +68,11 @@ impl SessionRequest {
             Self::Assignment(reply) => reply.is_closed(),
             Self::Snapshot(reply) => reply.is_closed(),
             Self::HandOver(reply) => reply.is_closed(),
-            Self::End(_) | Self::Abandon(..) | Self::Resume | Self::Renew => false,
+            Self::End(_)
+            | Self::Abandon(..)
+            | Self::Resume
+            | Self::Renew
+            | Self::NoteLeftOut(_) => false,
             #[cfg(feature = "test-util")]
             Self::Panic(..) => false,
         }
@@ -73,6 +88,7 @@ impl SessionRequest {
             | Self::Abandon(..)
             | Self::Resume
             | Self::Renew
+            | Self::NoteLeftOut(_)
             | Self::Snapshot(..) => false,
             #[cfg(feature = "test-util")]
             Self::Panic(..) => false,
@@ -88,7 +104,7 @@ impl SessionRequest {
             Self::Op(op) => op.refuse(error),
             Self::End(op) | Self::Abandon(op) => op.refuse(),
             Self::HandOver(reply) => reply.refuse(error),
-            Self::Resume | Self::Renew => {}
+            Self::Resume | Self::Renew | Self::NoteLeftOut(_) => {}
             Self::Snapshot(reply) => reply.refuse(error),
             #[cfg(feature = "test-util")]
             Self::Panic(reply) => reply.refuse(error),

@@ -11,7 +11,7 @@
 //!     polls          filler         assignment,        access_check
 //!     readiness      schemas        commit, seek,      partition_check
 //!                    conversions    handover, …        lease
-//!                    response
+//!                    response, pace
 //!                    deliveries
 //! ```
 //!
@@ -27,6 +27,7 @@ mod filler;
 mod lease;
 mod mailbox;
 mod operations;
+mod pace;
 mod partition_check;
 mod phase;
 mod polls;

@@ -29,6 +29,11 @@
 //! ```
 //! So the new owner also asks whether every partition has a member, and otherwise joins once more.
 //! This join names the partitions that it owns, so the group rebalances whoever leads it.
+//!
+//! # Partitions without a subscription
+//! The group may count a partition as this member's although the session no longer has its topic. A
+//! successor inherits it, and librdkafka can drop it without telling the group. The session then joins
+//! once more too, so that a member that still has the topic gets it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,6 +60,8 @@ enum State {
     Due,
     /// A [`PartitionReport`] has been requested from Kafka.
     Requested,
+    /// The Kafka consumer must join again, whatever Kafka reports.
+    RejoinDue,
     /// There are such partitions. The Kafka consumer began to join again at this time.
     Rejoining(Instant),
     /// The check is complete, or not needed.
@@ -89,9 +96,26 @@ impl PartitionCheck {
         self.0 = State::Due;
     }
 
+    /// Makes the Kafka consumer join again, because the session has partitions without a subscription.
+    pub(super) fn require_rejoin(&mut self) {
+        self.0 = State::RejoinDue;
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.0 == State::Due
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.0 == State::Checked
+    }
+
     /// Advances the check. Called about once a second while the session's group does not rebalance.
     pub(super) fn next_step(&mut self) -> Option<CheckStep> {
         match self.0 {
+            State::RejoinDue => {
+                self.0 = State::Rejoining(Instant::now());
+                Some(CheckStep::Rejoin(KnownTopics::default()))
+            }
             State::Due => {
                 self.0 = State::Requested;
                 Some(CheckStep::RequestReport)
@@ -111,6 +135,9 @@ impl PartitionCheck {
         report: Option<PartitionReport>,
         known: &KnownTopics,
     ) -> Option<CheckStep> {
+        if self.0 != State::Requested {
+            return None;
+        }
         let Some(report) = report else {
             self.0 = State::Due;
             return None;
@@ -234,6 +261,8 @@ mod tests {
         }
         assert_eq!(check.next_step(), None);
         for report in [report(4, false), report(3, true)] {
+            check.begin();
+            assert_eq!(check.next_step(), Some(CheckStep::RequestReport));
             let step = check.note_report(report, &known);
             assert!(matches!(step, Some(CheckStep::Rejoin(_))), "{step:?}");
             assert_eq!(check.next_step(), None);

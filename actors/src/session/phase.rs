@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use sluice_kafka::Error;
-use sluice_kafka::member::{QueuedRequest, RequestQueue};
+use sluice_kafka::member::RequestQueue;
 use tokio::time::Instant;
 
 use super::mailbox::{SessionReply, SessionRequest};
@@ -167,7 +167,7 @@ impl SessionPhase {
     /// Returns whether a request of the client waits.
     pub(super) fn has_client_request(&self) -> bool {
         self.serving().is_ok_and(|serving| {
-            !serving.ready_waiters.is_empty() || serving.ops.iter().any(|op| !op.is_auto_commit())
+            !serving.ready_waiters.is_empty() || serving.ops.iter().any(ClientOp::renews_session)
         })
     }
 

@@ -14,6 +14,8 @@ pub(super) enum Readiness {
     #[default]
     NeverReady,
     WasReady,
+    /// It has added topics since, and the group has not rebalanced yet.
+    AwaitsRebalance,
 }
 
 impl Readiness {
@@ -48,8 +50,14 @@ impl Readiness {
         still_waiting
     }
 
+    pub(super) fn note_assignment(&mut self) {
+        if *self == Self::AwaitsRebalance {
+            *self = Self::WasReady;
+        }
+    }
+
     fn failure(self, member: &Member) -> Option<Error> {
-        if member.kafka_error.is_some() || self == Self::WasReady {
+        if member.kafka_error.is_some() || self != Self::NeverReady {
             return member.kafka_error.clone();
         }
         let never_committed = member.never_committed();
@@ -57,6 +65,9 @@ impl Readiness {
     }
 
     fn has_partitions(self, setup: &Setup, member: &Member) -> bool {
+        if self == Self::AwaitsRebalance {
+            return false;
+        }
         // A new member may get its partitions only in the next rebalance, so the first subscribe
         // waits for that. If there are more members than partitions, it may never get one.
         let has_none = member.state.partition_states().is_empty();

@@ -10,10 +10,11 @@ use sluice_types::Offsets;
 use tokio::time::Instant;
 
 use super::Member;
+use super::phase::EndCause;
 use super::response::ResponseBuilder;
 use super::setup::Setup;
 use crate::status::{PartitionStatus, SessionStatus};
-use crate::{Assignment, SessionSnapshot, SnapshotState};
+use crate::{Assignment, ClientStop, LeftOutTopics, SessionSnapshot, SlowClient, SnapshotState};
 
 /// How a poll has ended.
 #[derive(Clone, Copy, PartialEq)]
@@ -31,6 +32,9 @@ pub(super) struct Activity {
     pub(super) polled_at: Option<Instant>,
     pub(super) awaits_schema: bool,
     pub(super) idle_time: Duration,
+    pub(super) slow_client: Option<SlowClient>,
+    /// Whether the group has had the chance to correct the session's assignment.
+    pub(super) is_assignment_settled: bool,
 }
 
 pub(super) struct Reporter {
@@ -41,6 +45,7 @@ pub(super) struct Reporter {
     last_poll: PollOutcome,
     /// Whether operators know of a stop of the client since the last response with records.
     is_stop_reported: bool,
+    left_out: LeftOutTopics,
 }
 
 impl Reporter {
@@ -50,6 +55,7 @@ impl Reporter {
             admission: Some(admission),
             last_poll: PollOutcome::Records,
             is_stop_reported: false,
+            left_out: LeftOutTopics::default(),
         }
     }
 
@@ -81,6 +87,17 @@ impl Reporter {
         metrics.poll_wait.observe(waited.as_secs_f64());
     }
 
+    pub(super) fn note_left_out(&mut self, setup: &Setup, left_out: LeftOutTopics) {
+        if left_out != self.left_out && left_out != LeftOutTopics::default() {
+            let LeftOutTopics {
+                unreadable,
+                over_limit,
+            } = &left_out;
+            tracing::warn!(parent: &setup.span, ?unreadable, over_limit, "matching topics are not read");
+        }
+        self.left_out = left_out;
+    }
+
     /// Notes that a poll has failed for lack of a schema.
     pub(super) fn note_missing_schema(&mut self) {
         self.last_poll = PollOutcome::NoSchema;
@@ -88,12 +105,17 @@ impl Reporter {
 
     /// Reports which delivered records the client leaves uncommitted. A delete or a subscribe that is
     /// retried, for example while there is no leader, is still one stop.
-    pub(super) fn report_stop(&mut self, setup: &Setup, member: &Member) {
+    pub(super) fn report_stop(&mut self, setup: &Setup, member: &Member, cause: EndCause) {
         let offsets = member.state.first_uncommitted();
         if !offsets.is_empty() && !self.is_stop_reported {
             self.is_stop_reported = true;
             let id = setup.claim.id.clone();
-            setup.env.uncommitted.lock().insert(id, offsets);
+            let has_expired = cause == EndCause::Expired;
+            let stop = ClientStop {
+                offsets,
+                has_expired,
+            };
+            setup.env.uncommitted.lock().insert(id, stop);
         }
     }
 
@@ -107,6 +129,11 @@ impl Reporter {
             has_uncommitted: state.has_uncommitted(),
             end: consumer.and_then(|consumer| consumer.cached_end(&state.topic_partition)),
         });
+        let unsubscribed = if activity.is_assignment_settled {
+            member.unsubscribed().topics().keys().cloned().collect()
+        } else {
+            Vec::new()
+        };
         let status = Arc::new(SessionStatus {
             epoch: setup.claim.epoch,
             is_running: activity.is_running,
@@ -118,6 +145,9 @@ impl Reporter {
             reaches_kafka: !member.brokers_down,
             kafka_error: member.kafka_error.as_ref().map(ToString::to_string),
             partitions: partitions.collect(),
+            left_out: self.left_out.clone(),
+            unsubscribed,
+            slow_client: activity.slow_client,
         });
         let id = setup.claim.id.clone();
         setup.env.statuses.lock().insert(id, status);

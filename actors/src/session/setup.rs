@@ -1,4 +1,4 @@
-//! Holds what a session was opened with. Its parts and its operations read this, and change nothing.
+//! Holds what a session was opened with. Only a change of its topics alters this.
 
 use std::sync::Arc;
 

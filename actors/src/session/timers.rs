@@ -46,6 +46,8 @@ pub(super) enum Timer {
     OpBlocksRebalance(OpId),
     /// The end of the session has waited too long for this op.
     OpBlocksEnd(OpId),
+    /// The Kafka consumer must subscribe to the topics that the session has now.
+    Subscribe,
     /// A handover has waited as long as it can.
     HandoverWait,
 }
@@ -120,6 +122,10 @@ impl<H> SingleTimer<H> {
     pub(super) fn replace(&mut self, due: Instant, handle: H) -> Option<H> {
         let (_, replaced) = self.0.replace((due, handle))?;
         Some(replaced)
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(super) fn note_fired(&mut self) {

@@ -244,8 +244,10 @@ pub fn check_length(length: usize, max: usize) -> Result<(), String> {
     }
 }
 
-/// The limit on the number of topics in a request. Neither a session nor a queue can have more.
+/// The limit on the number of topics of a queue, a stream or a transaction.
 pub const MAX_TOPICS: usize = 100;
+/// The limit on the number of topics of a session, and of a request that names partitions.
+pub const MAX_SESSION_TOPICS: usize = sluice_types::SessionSpec::MAX_TOPICS;
 
 /// A regular expression for the names of topics.
 #[derive(Deserr)]
@@ -272,36 +274,63 @@ inline_schema!(
     })
 );
 
+/// The distinct topics of a session, in the client's order.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
+pub struct SessionTopics(pub Vec<TopicName>);
+
+inline_schema!(
+    SessionTopics = json!({
+        "type": "array", "items": {"$ref": "#/components/schemas/TopicName"},
+        "minItems": 1, "maxItems": MAX_SESSION_TOPICS, "uniqueItems": true,
+    })
+);
+
+impl SessionTopics {
+    fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
+        parse_topics(value, MAX_SESSION_TOPICS).map(Self)
+    }
+}
+
 impl Topics {
     /// Returns the items of a list that has a valid length. They are not checked.
     ///
     /// # Errors
     /// If the value is not an array, is empty, or has too many items.
     pub fn items(value: &Value) -> Result<&[Value], String> {
-        let items = value.as_array();
-        let items = items.ok_or_else(|| must_be("an array of topic names", value))?;
-        match items.len() {
-            1..=MAX_TOPICS => Ok(items),
-            count => Err(format!("must have 1 to {MAX_TOPICS} topics, not {count}")),
-        }
+        topic_items(value, MAX_TOPICS)
     }
 
     fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
-        let items = Self::items(value).map_err(FieldError::of_value)?;
-        let mut topics = Vec::new();
-        let mut seen = BTreeSet::new();
-        let mut errors = FieldErrors::default();
-        for (index, item) in items.iter().enumerate() {
-            let path = format!("[{index}]");
-            if let Some(ApiTopicName(topic)) = errors.parse(&path, item.clone()) {
-                if !seen.insert(topic.clone()) {
-                    errors.add(path, format!("repeats the topic {topic}"));
-                }
-                topics.push(topic);
-            }
-        }
-        errors.into_field(Self(topics))
+        parse_topics(value, MAX_TOPICS).map(Self)
     }
+}
+
+fn topic_items(value: &Value, max: usize) -> Result<&[Value], String> {
+    let items = value.as_array();
+    let items = items.ok_or_else(|| must_be("an array of topic names", value))?;
+    if (1..=max).contains(&items.len()) {
+        Ok(items)
+    } else {
+        Err(format!("must have 1 to {max} topics, not {}", items.len()))
+    }
+}
+
+fn parse_topics(value: &Value, max: usize) -> Result<Vec<TopicName>, Vec<FieldError>> {
+    let items = topic_items(value, max).map_err(FieldError::of_value)?;
+    let mut topics = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut errors = FieldErrors::default();
+    for (index, item) in items.iter().enumerate() {
+        let path = format!("[{index}]");
+        if let Some(ApiTopicName(topic)) = errors.parse(&path, item.clone()) {
+            if !seen.insert(topic.clone()) {
+                errors.add(path, format!("repeats the topic {topic}"));
+            }
+            topics.push(topic);
+        }
+    }
+    errors.into_field(topics)
 }
 
 /// The id of a session: 1 to 64 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.

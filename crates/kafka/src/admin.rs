@@ -540,6 +540,22 @@ impl Admin<'_> {
         .await
     }
 
+    /// Returns those of these different topics that Kafka shows, but does not let this identity read.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub async fn unreadable_topics(&self, topics: Vec<TopicName>) -> Result<Vec<TopicName>, Error> {
+        // The embedded broker has no ACLs.
+        if topics.is_empty() || self.kafka.config.has_embedded_broker {
+            return Ok(Vec::new());
+        }
+        self.run(move |cluster, deadline| {
+            ffi::unreadable_topics(cluster.native(), &topics, deadline.remaining())
+                .map_err(code_to_error)
+        })
+        .await
+    }
+
     /// Commits offsets for a group from outside.
     ///
     /// # Errors

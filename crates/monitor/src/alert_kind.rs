@@ -37,6 +37,8 @@ pub enum AlertKind {
     Joining,
     KafkaError,
     JoinsRefused,
+    TopicsLeftOut,
+    TopicsNearLimit,
 
     // Groups
     NoSessions,

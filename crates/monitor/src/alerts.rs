@@ -12,9 +12,12 @@ use std::time::Duration;
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
+use sluice_actors::SessionStatus;
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
-use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
+use sluice_types::{
+    ConsumerId, GroupId, NodeName, QueueName, SessionSpec, TopicName, TopicSelector,
+};
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
 
@@ -240,7 +243,13 @@ impl Monitor {
             if let Some(status) = statuses.get(&session.id) {
                 let diagnosis = self.describe(&session, status).live.diagnosis;
                 let diagnosis = diagnosis.filter(|_| self.reaches_kafka());
-                if let Some(mut it) = diagnosis.and_then(of_diagnosis) {
+                let spec = &session.spec;
+                let alerts = [
+                    diagnosis.and_then(of_diagnosis),
+                    of_left_out_topics(status),
+                    of_topic_count(spec.options.selector.as_ref(), spec.topics.len()),
+                ];
+                for mut it in alerts.into_iter().flatten() {
                     it.consumer_id = Some(session.id.clone());
                     found.push(it.of_group(&session.spec.group_id));
                 }
@@ -261,6 +270,48 @@ impl Monitor {
         }
         *before = stopped;
         found
+    }
+}
+
+fn of_left_out_topics(status: &SessionStatus) -> Option<Alert> {
+    let mut reasons = Vec::new();
+    if !status.left_out.unreadable.is_empty() {
+        let topics = name_topics(&status.left_out.unreadable);
+        reasons.push(format!(
+            "The pattern matches {topics}, which Kafka's ACLs do not let the session read."
+        ));
+    }
+    if status.left_out.over_limit > 0 {
+        let topics = counted(status.left_out.over_limit as u64, "topic");
+        reasons.push(format!(
+            "The pattern matches {topics} more than a session can read."
+        ));
+    }
+    if !status.unsubscribed.is_empty() {
+        let topics = name_topics(&status.unsubscribed);
+        reasons.push(format!("The group's leader has assigned partitions of {topics} to the session, which has not subscribed to them. Nobody reads them."));
+    }
+    (!reasons.is_empty()).then(|| warning(AlertKind::TopicsLeftOut, reasons.join(" ")))
+}
+
+/// Warns when a pattern selects four fifths of the topics that a session can have.
+fn of_topic_count(selector: Option<&TopicSelector>, count: usize) -> Option<Alert> {
+    const LIMIT: usize = SessionSpec::MAX_TOPICS;
+    if !matches!(selector, Some(TopicSelector::Pattern(_))) || count < LIMIT / 5 * 4 {
+        return None;
+    }
+    let detail = format!(
+        "The pattern selects {count} topics. Beyond {LIMIT}, new ones are not read, and subscribe requests are refused."
+    );
+    Some(warning(AlertKind::TopicsNearLimit, detail))
+}
+
+fn name_topics(topics: &[TopicName]) -> String {
+    const MAX_NAMED: usize = 6;
+    let named = Vec::from_iter(topics.iter().take(MAX_NAMED).map(TopicName::as_str)).join(", ");
+    match topics.len().saturating_sub(MAX_NAMED) {
+        0 => named,
+        more => format!("{named} and {more} more"),
     }
 }
 
@@ -326,6 +377,15 @@ impl AlertMetric {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_gets_an_alert_before_it_reaches_the_limit() {
+        let pattern = TopicSelector::Pattern(".*".to_owned());
+        let kind = |selector, count| of_topic_count(selector, count).map(|it| it.kind);
+        assert_eq!(kind(Some(&pattern), 799), None);
+        assert_eq!(kind(Some(&pattern), 800), Some(AlertKind::TopicsNearLimit));
+        assert_eq!(kind(None, 1_000), None, "named topics do not grow");
+    }
 
     #[test]
     fn alerts_of_all_nodes_are_one_list_and_a_silent_node_is_in_it() {

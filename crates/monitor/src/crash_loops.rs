@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use sluice_types::{GroupId, Offset, TopicPartition};
 
+use crate::recorder::EXPIRED_UNCOMMITTED;
 use crate::{Cause, Diagnosis, Event, FailedRecord, Monitor};
 
 /// So many stops within [`WINDOW_MS`] are a loop.
@@ -27,6 +28,8 @@ struct Stops {
     /// How often they have left records of a partition uncommitted, and the first of these at the
     /// last time. It can differ each time, because a client may commit a little before it crashes.
     uncommitted: BTreeMap<TopicPartition, (usize, Offset)>,
+    /// How many of these stops were expiries of the session.
+    expiries: usize,
 }
 
 impl CrashLoops {
@@ -38,6 +41,7 @@ impl CrashLoops {
                 continue;
             };
             let stops = all.0.entry(group.clone()).or_default();
+            stops.expiries += usize::from(event.reason == EXPIRED_UNCOMMITTED);
             if let Some(record) = &event.failed_record {
                 let topic = record.topic.clone();
                 let partition = record.partition;
@@ -75,9 +79,16 @@ impl CrashLoops {
                 is_loop(at, *offset, count.saturating_sub(explained))
             });
             let count = loops.map(|(_, (count, _))| count).max()?;
-            let detail = format!(
-                "The client has stopped {count} times without committing its records. It probably crashes, but no record is known as the cause: see its log."
-            );
+            // After an expiry the responses begin with one record, so a client that is only slow gets on.
+            let detail = if stops.expiries >= *count {
+                format!(
+                    "The session has expired {count} times before its client committed, even with smaller responses. If the client still runs, one record takes longer than session_timeout_ms: raise that. Otherwise it crashes: see its log."
+                )
+            } else {
+                format!(
+                    "The client has stopped {count} times without committing its records. It probably crashes, but no record is known as the cause: see its log."
+                )
+            };
             (detail, None)
         };
         Some(Diagnosis {
@@ -146,6 +157,19 @@ mod tests {
         assert_eq!(blamed(&again, [7, 42]), Some(None));
         let different = [41, 42, 43].map(|it| stop([7, it], Some(it)));
         assert_eq!(blamed(&different, [7, 43]), Some(None));
+    }
+
+    #[test]
+    fn sessions_that_only_expire_are_not_taken_for_crashes() {
+        let detail = |reason: &str| {
+            let mut event = Arc::unwrap_or_clone(stop([7, 41], None));
+            event.reason = reason.to_owned();
+            let loops = CrashLoops::new(&[(); 3].map(|()| Arc::new(event.clone())));
+            let found = loops.describe(&"billing".parse().unwrap(), |_| Some(offset(0)));
+            found.unwrap().detail
+        };
+        assert!(detail(EXPIRED_UNCOMMITTED).contains("session_timeout_ms"));
+        assert!(detail("client_stopped").contains("probably crashes"));
     }
 
     #[test]

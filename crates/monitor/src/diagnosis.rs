@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sluice_actors::SlowClient;
 use sluice_types::TopicPartition;
 use utoipa::ToSchema;
 
@@ -51,6 +52,7 @@ pub(crate) struct Symptoms<'a> {
     /// How many polls newer ones have replaced, if the last time was recently.
     pub(crate) superseded: u64,
     pub(crate) crash_loop: Option<Diagnosis>,
+    pub(crate) slow_client: Option<SlowClient>,
     pub(crate) joining_for: Duration,
     pub(crate) without_partitions_for: Duration,
     pub(crate) idle_for: Duration,
@@ -84,7 +86,7 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             seen.superseded
         );
         (Cause::SharedId, detail)
-    } else if seen.crash_loop.is_some() {
+    } else if seen.crash_loop.is_some() && seen.slow_client.is_none() {
         return seen.crash_loop.clone();
     } else if seen.joining_for >= REBALANCE_TIME {
         let time = rounded(seen.joining_for);
@@ -126,6 +128,13 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             )
         };
         (Cause::Blocked, detail)
+    } else if let Some(slow) = seen.slow_client {
+        let detail = format!(
+            "The client needs {} ms for a record, too long for a full response before its session expires, so its responses are limited. Set max_records to {} or less, or raise session_timeout_ms.",
+            slow.time_per_record.as_millis(),
+            slow.max_records
+        );
+        (Cause::TooSlow, detail)
     } else if seen.unread_for >= PATIENCE {
         let detail = format!(
             "The client works, but is behind: its next record has waited {}.",

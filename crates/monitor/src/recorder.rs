@@ -17,6 +17,9 @@ const MAX_NAMED: usize = 6;
 /// The most partitions of which an event has the offsets.
 const MAX_OFFSETS: usize = 32;
 
+/// The reason of an event for records that were uncommitted when their session expired.
+pub(crate) const EXPIRED_UNCOMMITTED: &str = "session_expired";
+
 pub(crate) struct Recorder {
     pub(crate) events: EventLog,
     pub(crate) clients: SessionClients,
@@ -61,16 +64,23 @@ impl Recorder {
     /// Records the clients that have stopped without committing. The registry may no longer have the
     /// session that has `changed`.
     pub(crate) fn note_uncommitted(&self, changed: Option<&Session>) {
-        for (id, offsets) in self.sessions.take_uncommitted() {
+        for (id, stop) in self.sessions.take_uncommitted() {
             let stored = self.registry.lookup(&id);
             let Some(session) = changed.filter(|it| it.id == id).or(stored.as_deref()) else {
                 continue;
             };
-            let first = || offsets.iter().map(|(partition, at)| (partition, *at));
+            let first = || stop.offsets.iter().map(|(partition, at)| (partition, *at));
             let names = first().map(|(partition, at)| format!("{partition} from offset {at}"));
             let names = Vec::from_iter(names.take(MAX_NAMED)).join(", ");
-            let detail = format!("Its client has stopped or restarted without committing {names}.");
-            let mut event = self.event(session, (EventKind::Uncommitted, "client_stopped", detail));
+            let (reason, detail) = if stop.has_expired {
+                let detail = format!("It has expired before its client committed {names}.");
+                (EXPIRED_UNCOMMITTED, detail)
+            } else {
+                let detail =
+                    format!("Its client has stopped or restarted without committing {names}.");
+                ("client_stopped", detail)
+            };
+            let mut event = self.event(session, (EventKind::Uncommitted, reason, detail));
             event.uncommitted = Some(first().take(MAX_OFFSETS).collect());
             self.events.add(Arc::new(event), true);
         }

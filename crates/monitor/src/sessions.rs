@@ -128,6 +128,7 @@ impl Monitor {
             superseded: superseded.map(|it| it.count).sum(),
             idle_for: status.idle_time,
             awaits_schema: status.awaits_schema,
+            slow_client: status.slow_client,
             ..Symptoms::default()
         };
         let mut partitions = Vec::new();

@@ -1,12 +1,13 @@
 //! Stores what a session has seen of its topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{TopicId, TopicName};
 
-/// The partition counts and the ids that a session's topics were seen to have.
+/// The partition counts and the ids that a session's topics were seen to have, and their numbers in
+/// its cursors.
 ///
 /// This is a sorted list, since a session has few topics: a map with one entry takes ten times the
 /// memory of the entry, and a cluster has very many sessions.
@@ -22,6 +23,8 @@ struct KnownTopic {
     /// More than one if the topic was deleted and created again. The earlier ids stay, because a
     /// broker with outdated metadata can still return them.
     ids: Box<[TopicId]>,
+    /// Recorded when the topics of the session first change. See [`KnownTopics::numbers`].
+    number: Option<u32>,
 }
 
 impl KnownTopics {
@@ -30,6 +33,7 @@ impl KnownTopics {
             name: name.clone(),
             partition_count: Some(*count),
             ids: Box::default(),
+            number: None,
         });
         Self(topics.collect())
     }
@@ -39,6 +43,7 @@ impl KnownTopics {
             name: name.clone(),
             partition_count: None,
             ids: Box::new([*id]),
+            number: None,
         });
         self.merge(Self(topics.collect()));
     }
@@ -51,10 +56,38 @@ impl KnownTopics {
         }
     }
 
-    /// Forgets all topics but these.
-    pub fn retain(&mut self, topics: &[TopicName]) {
+    /// Returns the numbers by which cursors refer to a session's `topics`. Those without a recorded
+    /// number get the lowest free ones, in the order of their names.
+    pub fn numbers(&self, topics: &[TopicName]) -> BTreeMap<TopicName, u32> {
+        let taken: BTreeSet<u32> = self.0.iter().filter_map(|topic| topic.number).collect();
+        let mut free = (0..u32::MAX).filter(|number| !taken.contains(number));
+        let sorted: BTreeSet<&TopicName> = topics.iter().collect();
+        let numbered = sorted.into_iter().filter_map(|name| {
+            let recorded = self.get(name).and_then(|topic| topic.number);
+            Some((name.clone(), recorded.or_else(|| free.next())?))
+        });
+        numbered.collect()
+    }
+
+    /// Changes a session's topics from `old` to `new`, and forgets all others. Those that stay keep
+    /// their numbers, so that cursors remain valid in them.
+    pub fn change(&mut self, old: &[TopicName], new: &[TopicName]) {
+        self.record_numbers(old);
+        self.record_numbers(new);
+        let kept: BTreeSet<&TopicName> = new.iter().collect();
         let all = std::mem::take(&mut self.0).into_iter();
-        self.0 = all.filter(|topic| topics.contains(&topic.name)).collect();
+        self.0 = all.filter(|topic| kept.contains(&topic.name)).collect();
+    }
+
+    fn record_numbers(&mut self, topics: &[TopicName]) {
+        let numbers = self.numbers(topics).into_iter();
+        let numbered = numbers.map(|(name, number)| KnownTopic {
+            name,
+            partition_count: None,
+            ids: Box::default(),
+            number: Some(number),
+        });
+        self.merge(Self(numbered.collect()));
     }
 
     pub fn partition_count(&self, topic: &TopicName) -> Option<i32> {
@@ -97,6 +130,7 @@ impl From<Vec<KnownTopic>> for KnownTopics {
                 return false;
             }
             kept.partition_count = kept.partition_count.max(next.partition_count);
+            kept.number = kept.number.or(next.number);
             let new_ids = next.ids.iter().filter(|id| !kept.ids.contains(id));
             kept.ids = kept.ids.iter().chain(new_ids).copied().collect();
             true
@@ -125,8 +159,24 @@ mod tests {
         assert_eq!(known.ids(&a), [first]);
         assert_eq!(known.ids(&b), [first, second]);
         assert!(known.was_recreated(&b) && !known.was_recreated(&a));
-        known.retain(std::slice::from_ref(&a));
+        known.change(&[], std::slice::from_ref(&a));
         assert!(known.ids(&b).is_empty() && known.partition_count(&b).is_none());
         assert_eq!(known.ids(&a), [first]);
+    }
+
+    #[test]
+    fn a_topic_keeps_its_number_while_others_come_and_go() {
+        let topics = |names: &str| -> Vec<TopicName> {
+            names.split(' ').map(|it| it.parse().unwrap()).collect()
+        };
+        let numbers = |known: &KnownTopics, names| {
+            Vec::from_iter(known.numbers(&topics(names)).into_values())
+        };
+        let mut known = KnownTopics::default();
+        assert_eq!(numbers(&known, "d b"), [0, 1]);
+        known.change(&topics("d b"), &topics("a d"));
+        assert_eq!(numbers(&known, "a d"), [2, 1]);
+        known.change(&topics("a d"), &topics("a c d"));
+        assert_eq!(numbers(&known, "a c d"), [2, 0, 1]);
     }
 }

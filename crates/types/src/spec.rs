@@ -92,11 +92,6 @@ pub enum TopicSelector {
     Pattern(String),
 }
 
-impl TopicSelector {
-    /// The limit on the number of topics that a pattern can select.
-    pub const MAX_TOPICS: usize = 1_000;
-}
-
 /// What a consumer instance of the REST Proxy's API has beyond its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestInstance {
@@ -185,6 +180,9 @@ pub struct SessionSpec {
 }
 
 impl SessionSpec {
+    /// The limit on the topics of a session, whether they are named or a pattern selects them.
+    pub const MAX_TOPICS: usize = 1_000;
+
     /// Returns the principal to which the session with this id belongs. `None` if it belongs to
     /// nobody: it was created without access control, or several clients share it.
     pub fn owning_principal(&self, id: &ConsumerId) -> Option<&Principal> {

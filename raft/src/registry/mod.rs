@@ -8,7 +8,7 @@
 //!                      |    ^                   e+1 |  ^           last epoch and the stamp)
 //!                      +----+                       +--+
 //!     Reopen, Move: e+1                             Move: +1
-//!     Seek, Assign, RecordTopics, HandoverUsed: e stays
+//!     Seek, Assign, ChangeTopics, RecordTopics, HandoverUsed: e stays
 //!
 //!         RegisterNode            ChangeNode             RemoveNode
 //!   (free) ---------> Alive <---> Draining ---> Dead ---------------> (free; the incarnation is
@@ -27,15 +27,19 @@ mod nodes;
 mod partition_counts;
 pub mod placement;
 mod queues;
+mod response_limits;
 mod session;
 mod session_commands;
 mod sessions;
 mod tombstones;
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sluice_types::{Claim, ConsumerId, NodeId, NodeName, PrincipalName, QueueName, Timestamp};
+use sluice_types::{
+    Claim, ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueName, Timestamp,
+};
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
 pub use node::Node;
@@ -44,6 +48,7 @@ use nodes::{NodeOutcome, NodeTable};
 pub use partition_counts::PartitionCounts;
 pub use queues::{ExportedQueue, QueueEntry, QueuePlacement, QueueStatus};
 use queues::{QueueOutcome, QueueTable};
+use response_limits::ResponseLimits;
 pub use session::{Session, SessionState, SessionView};
 use sessions::SessionTable;
 pub use tombstones::LostRights;
@@ -115,6 +120,7 @@ pub struct Registry {
     nodes: NodeTable,
     generation: u32,
     queues: QueueTable,
+    response_limits: ResponseLimits,
 }
 
 impl Registry {
@@ -166,7 +172,20 @@ impl Registry {
             Command::Resubscribe {
                 claim,
                 subscription,
-            } => self.assign(&claim, |session| session.resubscribe(subscription)),
+                handover,
+            } => self.assign(&claim, |session| {
+                session.resubscribe(subscription, handover)
+            }),
+            Command::ChangeTopics {
+                claim,
+                seq,
+                subscription,
+            } => self.change_session(&claim, |session| session.change_topics(seq, subscription)),
+            Command::LimitResponses {
+                claim,
+                max_records,
+                at,
+            } => self.limit_responses(&claim, max_records, at),
             Command::RecordTopics { claim, topics } => {
                 self.change_session(&claim, |session| session.record_topics(topics))
             }
@@ -285,6 +304,12 @@ impl Registry {
     /// minutes before `now`.
     pub fn lost_rights(&self, id: &ConsumerId, now: Timestamp) -> Option<&LostRights> {
         self.tombstones.lost_rights(id, now)
+    }
+
+    /// Returns the most records in the first response of a new session of this group, if an earlier
+    /// session has left a limit.
+    pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
+        self.response_limits.get(group, now)
     }
 
     /// Returns how many sessions there are, including those being deleted.

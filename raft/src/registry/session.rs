@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    AssignmentMode, Claim, ConsumerId, CreationStamp, Epoch, Handover, KnownTopics, NodeId,
-    PartitionMap, Partitions, SeekSeq, SessionSpec, StartOverride, Timestamp,
+    AssignmentMode, Claim, ConsumerId, CreationStamp, Epoch, Handover, KnownTopics,
+    NewSubscription, NodeId, PartitionMap, Partitions, SeekSeq, SessionSpec, StartOverride,
+    Timestamp,
 };
 
 use super::partition_counts::PartitionCounts;
-use crate::{NewSession, NewSubscription};
+use crate::NewSession;
 
 /// Whether a session is active or being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +40,12 @@ pub struct Session {
     pub state: SessionState,
     /// How it gets its partitions.
     pub mode: AssignmentMode,
-    /// The number of its last seek.
+    /// The number of its last seek or change of topics.
     pub seek_seq: SeekSeq,
     /// Start positions that differ from the group's committed offsets.
     pub start_overrides: PartitionMap<StartOverride>,
-    /// How many partitions each topic had when the session was created.
+    /// How many partitions each topic had when the group began to read it, or 0 if the topic is newer.
+    /// Later partitions start at their beginning.
     pub initial_partition_counts: PartitionCounts,
     /// The partition counts and the ids that the topics were seen to have.
     pub known_topics: KnownTopics,
@@ -73,6 +75,8 @@ pub type SessionView = Arc<Session>;
 impl Session {
     /// Creates an active, subscribed session with this epoch.
     pub(super) fn new(new_session: NewSession, epoch: Epoch) -> Self {
+        let mut initial_counts = BTreeMap::from_iter(new_session.known_topics.partition_counts());
+        initial_counts.extend(new_session.group_partition_counts);
         Self {
             id: new_session.id,
             creation_stamp: new_session.creation_stamp,
@@ -83,10 +87,7 @@ impl Session {
             mode: AssignmentMode::Subscribed,
             seek_seq: SeekSeq::NONE,
             start_overrides: PartitionMap::new(),
-            initial_partition_counts: BTreeMap::from_iter(
-                new_session.known_topics.partition_counts(),
-            )
-            .into(),
+            initial_partition_counts: initial_counts.into(),
             known_topics: new_session.known_topics,
             created_at: new_session.created_at,
             handover: None,
@@ -224,24 +225,56 @@ impl Session {
         true
     }
 
-    /// Replaces the topics under a new epoch, and keeps the positions in those that stay.
-    pub(super) fn resubscribe(&mut self, new: NewSubscription) -> bool {
+    /// Replaces the specification under a new epoch, and keeps the positions in the topics that stay.
+    pub(super) fn resubscribe(&mut self, new: NewSubscription, handover: Option<Handover>) -> bool {
         if self.is_deleting() {
             return false;
         }
-        self.move_to(self.owner.clone(), new.handover);
+        self.move_to(self.owner.clone(), handover);
+        self.update_topics(&new);
+        if new.spec.topics.is_empty() {
+            // No Kafka consumer would use it up.
+            self.handover = None;
+        }
+        self.mode = AssignmentMode::Subscribed;
+        self.spec = SessionSpec {
+            principal: self.spec.principal.take(),
+            group_id: self.spec.group_id.clone(),
+            ..new.spec
+        };
+        true
+    }
+
+    /// Replaces the topics and the options under the same epoch, and returns whether this change has
+    /// taken effect.
+    pub(super) fn change_topics(&mut self, seq: SeekSeq, new: NewSubscription) -> bool {
+        if self.is_deleting() || self.mode != AssignmentMode::Subscribed {
+            return false;
+        }
+        if seq <= self.seek_seq {
+            return seq == self.seek_seq && self.spec == new.spec;
+        }
+        self.seek_seq = seq;
+        self.update_topics(&new);
+        self.spec.topics = new.spec.topics;
+        self.spec.options = new.spec.options;
+        true
+    }
+
+    /// Forgets what is stored about the topics that `new` removes, and adds the facts about new ones.
+    fn update_topics(&mut self, new: &NewSubscription) {
+        let mut initial_counts = BTreeMap::from(&self.initial_partition_counts);
+        new.update_topics(
+            &self.spec.topics,
+            &mut self.known_topics,
+            &mut initial_counts,
+        );
+        self.initial_partition_counts = initial_counts.into();
+        let kept = new.spec.topic_set();
         let handed_over = self.handover.iter_mut().map(|it| &mut it.start_overrides);
         for start_overrides in handed_over.chain([&mut self.start_overrides]) {
-            start_overrides.retain(|at, _| new.topics.contains(&at.topic));
+            start_overrides.retain(|at, _| kept.contains(&at.topic));
         }
-        // No Kafka consumer would use it up.
-        self.handover.take_if(|_| new.topics.is_empty());
-        self.mode = AssignmentMode::Subscribed;
-        self.spec.topics = new.topics;
-        self.spec.options = new.options;
-        self.initial_partition_counts = new.initial_partition_counts.into();
-        self.known_topics = new.known_topics;
-        true
     }
 
     /// Adds to what is known about the topics. Returns false if the session is being deleted.

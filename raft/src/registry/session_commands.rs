@@ -1,6 +1,7 @@
 //! Applies the commands that create, change and end sessions.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use sluice_types::{Claim, ConsumerId, Epoch, NodeId, Right, Timestamp};
@@ -162,5 +163,19 @@ impl Registry {
             }
             None => CommandOutcome::Stale,
         }
+    }
+
+    pub(super) fn limit_responses(
+        &mut self,
+        claim: &Claim,
+        max_records: Option<NonZeroU32>,
+        at: Timestamp,
+    ) -> CommandOutcome {
+        let outcome = self.change_session(claim, |session| session.is_active());
+        if let CommandOutcome::SessionChanged(session) = &outcome {
+            let group = &session.spec.group_id;
+            self.response_limits.set(group, max_records, at);
+        }
+        outcome
     }
 }

@@ -1,6 +1,7 @@
 //! Tests a session that writes to the registry while a rebalance starts or the write fails. In
 //! the end, the session and the registry must have the same state. The registry is a mock.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +14,10 @@ use sluice_kafka::{Config, Error, Kafka, NoKafkaUsers, SeekTarget, SessionMetada
 use sluice_runtime::{Deadline, ResponseBudget};
 use sluice_tests::{NativeMember, TestKafka, eventually, unique};
 use sluice_types::{
-    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format,
-    IsolationLevel, KnownTopics, Offset, OffsetReset, Partition, PartitionMap, Partitions, SeekSeq,
-    SessionSpec, StartOverride, SystemClock, Timestamp, TopicName, TopicPartition,
+    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, GroupId,
+    IsolationLevel, KnownTopics, NewSubscription, Offset, OffsetReset, Partition, PartitionMap,
+    Partitions, SeekSeq, SessionSpec, StartOverride, SystemClock, Timestamp, TopicName,
+    TopicPartition,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -84,6 +86,28 @@ impl SessionRegistry for SlowRegistry {
         _: PartitionMap<StartOverride>,
     ) -> Result<(), SessionRegistryError> {
         self.write().await
+    }
+
+    async fn record_subscription(
+        &self,
+        _: &Claim,
+        _: SeekSeq,
+        _: NewSubscription,
+    ) -> Result<(), SessionRegistryError> {
+        self.write().await
+    }
+
+    fn response_limit(&self, _: &GroupId, _: Timestamp) -> Option<NonZeroU32> {
+        None
+    }
+
+    async fn record_response_limit(
+        &self,
+        _: &Claim,
+        _: Option<NonZeroU32>,
+        _: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
     }
 }
 

@@ -249,8 +249,8 @@ async fn limits_are_inclusive() {
     let refused = refused.expect_problem(422, "invalid_field");
     let expected = ["consumer_id", "group_id", "session_timeout_ms"];
     assert_eq!(invalid_fields(&refused), expected);
-    // When these three fields are correct, only the 101st topic is refused.
-    let topics: Vec<String> = (0..101).map(|number| format!("t{number}")).collect();
+    // When these three fields are correct, only the 1,001st topic is refused.
+    let topics: Vec<String> = (0..1_001).map(|number| format!("t{number}")).collect();
     subscribe["topics"] = json!(topics);
     subscribe["group_id"] = json!("g".repeat(249));
     subscribe["consumer_id"] = json!("c".repeat(64));

@@ -72,7 +72,7 @@ async fn every_request_to_a_deleted_session_is_404() {
 }
 
 #[tokio::test]
-async fn a_subscribe_with_another_specification_of_an_id_is_refused() {
+async fn a_subscribe_with_an_id_of_another_group_is_refused() {
     let client = client().await;
     let one = topic(1).await;
     let other = topic(1).await;
@@ -80,24 +80,10 @@ async fn a_subscribe_with_another_specification_of_an_id_is_refused() {
     let id = unique("c");
     let first = json!({"group_id": group, "topics": [one, other], "consumer_id": id});
     client.subscribe(&first).await.expect(200);
-    for (field, value) in [
-        ("group_id", json!(unique("g"))),
-        ("topics", json!([one])),
-        ("auto_offset_reset", json!("earliest")),
-        ("session_timeout_ms", json!(30_001)),
-        ("auto_commit", json!(true)),
-        ("auto_commit_interval_ms", json!(5_001)),
-        ("isolation_level", json!("read_uncommitted")),
-        ("key_format", json!("json")),
-        ("value_format", json!("binary")),
-        ("assignment_strategy", json!("range")),
-        ("client_id", json!("other")),
-    ] {
-        let mut changed = first.clone();
-        changed[field] = value;
-        let refused = client.subscribe(&changed).await;
-        refused.expect_problem(409, "consumer_exists");
-    }
+    let mut changed = first.clone();
+    changed["group_id"] = json!(unique("g"));
+    let refused = client.subscribe(&changed).await;
+    refused.expect_problem(409, "consumer_exists");
     // The same specification in another form: another order, and explicit defaults.
     let mut same = first.clone();
     same["topics"] = json!([other, one]);

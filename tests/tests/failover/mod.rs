@@ -17,6 +17,7 @@
 //! seeks.rs            seeks, commits and new partitions around the loss of an owner
 //! session_end.rs      sessions are deleted or expire around the loss of an owner
 //! client_churn.rs     clients subscribe and delete sessions all the time
+//! topic_churn.rs      topics, partitions and members come and go while nodes are killed
 //! overload/           nodes get more requests than they can serve
 //! random_faults/      random faults
 //! ```
@@ -36,6 +37,7 @@ mod random_faults;
 mod scaling;
 mod seeks;
 mod session_end;
+mod topic_churn;
 mod volumes;
 
 use std::time::Duration;

@@ -373,3 +373,21 @@ async fn every_change_of_what_an_instance_reads_applies_the_filter_of_its_role()
     let read = instance.read(1).await;
     assert_eq!([&read[0]["topic"], &read[0]["value"]], [c, "alice"]);
 }
+
+#[tokio::test]
+async fn an_instance_keeps_its_uncommitted_position_while_topics_come_and_go() {
+    let kept = sluice_tests::TestTopic::create(1).await;
+    let added = sluice_tests::TestTopic::create(1).await;
+    kept.write(0, 3).await;
+    added.write(0, 2).await;
+    let instance = Instance::create(kept.client(), json!({"auto.commit.enable": "false"})).await;
+    instance.subscribe(&[kept.name()]).await;
+    instance.read(3).await;
+    instance.subscribe(&[kept.name(), added.name()]).await;
+    let records = instance.read(2).await;
+    assert!(records.iter().all(|record| record["topic"] == added.name()));
+    kept.kafka().delete_topic(added.name()).await.unwrap();
+    instance.post("/offsets", json!({})).await.expect(200);
+    let committed = kept.kafka().committed(&instance.group, kept.name()).await;
+    assert_eq!(committed.unwrap(), [(0, 3)].into());
+}

@@ -194,7 +194,7 @@ async fn the_former_member_of_a_manual_session_does_not_block_its_commits() {
 }
 
 #[tokio::test]
-async fn a_failed_commit_names_only_the_deleted_topic() {
+async fn a_commit_skips_and_names_only_the_deleted_topic() {
     let session = AssignmentSession::start("earliest").await;
     let client = &session.client;
     let id = &session.id;
@@ -205,9 +205,8 @@ async fn a_failed_commit_names_only_the_deleted_topic() {
     client.assign(id, both).await.expect(200);
     session.kafka.delete_topic(&gone).await.unwrap();
     let offsets = json!({"offsets": {topic: {"0": 4}, &gone: {"0": 0, "1": 0}}});
-    let refused = client.commit(id, offsets).await;
-    let refused = refused.expect_problem(404, "partition_not_found");
-    assert_eq!(refused["partitions"], json!({gone: [0, 1]}));
+    let response = client.commit(id, offsets).await.expect(200);
+    assert_eq!(response["not_assigned"], json!({gone: [0, 1]}));
     let committed = session.kafka.committed(&session.group, topic).await;
     assert_eq!(committed.unwrap().get(&0), Some(&4));
     session.delete().await;

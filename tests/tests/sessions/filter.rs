@@ -95,12 +95,13 @@ async fn the_filter_is_checked_and_belongs_to_the_specification() {
     assert_eq!(refused["errors"][0]["field"], "filter.value");
 
     let session = topic.subscribe(json!({"filter": {"key": "a"}})).await;
+    let before = topic.client().describe(session.id()).await.expect(200);
     let same = json!({"consumer_id": session.id(), "group_id": session.group()});
     let mut body = topic.subscribe_body(&same);
-    let refused = topic.client().subscribe(&body).await;
-    refused.expect_problem(409, "consumer_exists");
     body["filter"] = json!({"key": ["a"]});
     topic.client().subscribe(&body).await.expect(200);
+    let described = topic.client().describe(session.id()).await.expect(200);
+    assert_eq!(described["epoch"], before["epoch"], "it is the same filter");
 }
 
 #[tokio::test]

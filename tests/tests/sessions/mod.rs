@@ -3,6 +3,8 @@
 //! ```text
 //! subscribe.rs     new sessions
 //! assignment.rs    manual assignments
+//! topic_changes.rs topics and partitions come and go
+//! slow_client.rs   a client that needs longer for a response than its session lasts
 //! consume.rs       polls
 //! stream.rs        polls as a stream
 //! filter.rs        filters, also of `GET /messages`
@@ -33,6 +35,8 @@ mod groups;
 mod lifecycle;
 mod panics;
 mod seek;
+mod slow_client;
 mod stream;
 mod subscribe;
 mod subscription;
+mod topic_changes;

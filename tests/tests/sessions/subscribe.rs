@@ -87,38 +87,36 @@ async fn the_same_specification_finds_the_running_session() {
 }
 
 #[tokio::test]
-async fn another_specification_for_the_id_of_a_running_session_is_refused() {
+async fn a_restart_with_other_settings_gets_its_session_with_the_new_ones() {
     let topic = TestTopic::create(1).await;
     let other = TestTopic::create(1).await;
+    let client = topic.client();
     topic.write(0, 3).await;
     let id = unique("consumer");
-    let first = topic.subscribe(json!({"consumer_id": id})).await;
-    let group = first.group();
-    for difference in [
-        json!({"group_id": unique("group")}),
-        json!({"topics": [other.name()]}),
-        json!({"topics": [topic.name(), other.name()]}),
-        json!({"auto_offset_reset": "latest"}),
-        json!({"session_timeout_ms": 30_001}),
-        json!({"auto_commit": true}),
-        json!({"auto_commit_interval_ms": 5_001}),
-        json!({"isolation_level": "read_uncommitted"}),
-        json!({"key_format": "binary"}),
-        json!({"value_format": "json"}),
-        json!({"assignment_strategy": "range"}),
-        json!({"client_id": "another"}),
+    let session = topic.subscribe(json!({"consumer_id": id})).await;
+    let mut body = topic.subscribe_body(&json!({"consumer_id": id, "group_id": session.group()}));
+    for (name, value) in [
+        ("topics", json!([topic.name(), other.name()])),
+        ("session_timeout_ms", json!(60_000)),
+        ("key_format", json!("binary")),
+        ("assignment_strategy", json!("range")),
+        ("topics", json!([topic.name()])),
     ] {
-        let mut body = topic.subscribe_body(&json!({"consumer_id": id, "group_id": group}));
-        for (name, value) in difference.as_object().expect("it is an object") {
-            body[name] = value.clone();
+        // The program stops before it commits.
+        let read = session.read(3).await;
+        assert_eq!(partition_offsets(&read), [(0, 0), (0, 1), (0, 2)], "{name}");
+        body[name] = value.clone();
+        let subscribed = client.subscribe(&body).await.expect(200);
+        let assigned = subscribed["assignment"].as_object().unwrap().len();
+        assert_eq!(assigned, body["topics"].as_array().unwrap().len(), "{name}");
+        let described = client.describe(&id).await.expect(200);
+        match name {
+            "topics" => assert_eq!(described["topics"], value),
+            option => assert_eq!(described["options"][option], value),
         }
-        let refused = topic.client().subscribe(body).await;
-        refused.expect_problem(409, "consumer_exists");
     }
-    assert_eq!(
-        partition_offsets(&first.read(3).await),
-        [(0, 0), (0, 1), (0, 2)]
-    );
+    let members = topic.kafka().members(session.group()).await.unwrap();
+    assert_eq!(members.len(), 1, "{members:?}");
 }
 
 #[tokio::test]

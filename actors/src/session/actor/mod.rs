@@ -21,7 +21,8 @@ use sluice_kafka::Error;
 use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
 use sluice_kafka::member::{AssignmentStatus, MemberOp};
 use sluice_runtime::Admission;
-use sluice_types::{TopicId, TopicName};
+use sluice_types::{SessionSpec, TopicId, TopicName};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Member;
@@ -35,6 +36,7 @@ use super::operations::opening::{self, Membership};
 use super::operations::recreated_topics::{self, CurrentIds};
 use super::operations::rewind::Rewind;
 use super::operations::{OpSource, Operations, SessionOp};
+use super::pace::Pace;
 use super::partition_check::{self, CheckStep, PartitionCheck};
 use super::phase::{EndCause, SessionPhase};
 use super::polls::Polls;
@@ -53,6 +55,8 @@ pub(crate) struct SessionActor {
     /// when their reply channel closes without a reply.
     end_guard: EndGuard,
     setup: Setup,
+    /// The specification as the session's handles return it.
+    published_spec: watch::Sender<Arc<SessionSpec>>,
     phase: SessionPhase,
     reporter: Reporter,
 
@@ -69,10 +73,12 @@ pub(crate) struct SessionActor {
     schemas: Schemas,
     conversions: Conversions,
     deliveries: Deliveries,
+    pace: Pace,
 
     idle_timer: IdleTimer,
     deadline_timer: SingleTimer<SpawnHandle>,
     turn_timer: SingleTimer<SpawnHandle>,
+    subscribe_timer: SingleTimer<SpawnHandle>,
 }
 
 /// The message that wakes the actor: the Kafka consumer has records, events or results of commits,
@@ -145,6 +151,9 @@ impl Handler<SessionRequest> for SessionActor {
         if request.renews_session() {
             self.idle_timer.reset();
         }
+        if request.follows_response() {
+            self.pace.note_return();
+        }
         match request {
             SessionRequest::WaitUntilReady(from, reply) => self.subscribe(from, reply, ctx),
             SessionRequest::Poll(poll, reply) => self.start_poll(poll, reply, ctx),
@@ -164,6 +173,7 @@ impl Handler<SessionRequest> for SessionActor {
             SessionRequest::Resume => self.cancel_handover(ctx),
             SessionRequest::Assignment(reply) => reply.send(Ok(reporter::assignment(&self.member))),
             SessionRequest::Snapshot(reply) => self.snapshot(reply, ctx),
+            SessionRequest::NoteLeftOut(topics) => self.reporter.note_left_out(&self.setup, topics),
             SessionRequest::Renew => {}
             #[cfg(feature = "test-util")]
             SessionRequest::Panic(_reply) => panic!("panic requested by a test"),
@@ -177,6 +187,7 @@ impl SessionActor {
         request: OpenRequest,
         admission: Admission,
         end_guard: EndGuard,
+        published_spec: watch::Sender<Arc<SessionSpec>>,
     ) -> Self {
         let setup = Setup::new(env, &request);
         let handover = request.metadata.pending_handover.as_ref();
@@ -187,8 +198,13 @@ impl SessionActor {
             member.state.note_earlier_owner();
             partition_check.begin();
         }
+        let env = &setup.env;
+        let limit = env
+            .registry
+            .response_limit(&setup.spec.group_id, env.clock.now());
         Self {
             end_guard,
+            published_spec,
             phase: SessionPhase::default(),
             reporter: Reporter::new(&setup, admission),
             member,
@@ -203,9 +219,11 @@ impl SessionActor {
             schemas: Schemas::default(),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
+            pace: Pace::new(limit, setup.spec.session_timeout),
             idle_timer: IdleTimer::with_elapsed(idle_time),
             deadline_timer: SingleTimer::default(),
             turn_timer: SingleTimer::default(),
+            subscribe_timer: SingleTimer::default(),
             setup,
         }
     }
@@ -272,7 +290,8 @@ impl SessionActor {
         match from {
             ResumeFrom::Position => {}
             ResumeFrom::Committed => {
-                self.reporter.report_stop(&self.setup, &self.member);
+                self.reporter
+                    .report_stop(&self.setup, &self.member, EndCause::Requested);
                 self.begin_rewind(None, ctx);
             }
             ResumeFrom::Cursor(cursor) => self.begin_rewind(Some(cursor), ctx),
@@ -395,6 +414,7 @@ impl SessionActor {
             Timer::NextOp => self.start_next_op(ctx),
             Timer::OpBlocksRebalance(op_id) => self.on_op_timeout(op_id, ctx),
             Timer::OpBlocksEnd(op_id) => self.abort_op(op_id, ctx),
+            Timer::Subscribe => self.subscribe_consumer(),
             Timer::HandoverWait => {
                 self.start_next_op(ctx);
                 self.phase.refuse_late_handover();
@@ -482,6 +502,12 @@ impl SessionActor {
         if is_over && self.phase.is_serving() && self.end_guard.report_expiry() {
             tracing::info!(parent: &self.setup.span, "session expired");
             self.phase.end(EndCause::Expired);
+            // Nobody holds the records of a shared poll, which their delivery has acknowledged.
+            if !self.member.state.first_uncommitted().is_empty()
+                && !self.deliveries.is_acknowledged_by_delivery()
+            {
+                self.pace.note_lost_response();
+            }
         }
     }
 
@@ -556,9 +582,25 @@ impl SessionActor {
     }
 
     fn check_partitions(&mut self, ctx: &mut Ctx) {
-        if self.setup.is_of_group(&self.member) {
-            let step = self.partition_check.next_step();
-            self.take_partition_step(step, ctx);
+        if !self.setup.is_of_group(&self.member) {
+            return;
+        }
+        if self.partition_check.is_due() && !self.member.unsubscribed().is_empty() {
+            self.partition_check.require_rejoin();
+        }
+        let step = self.partition_check.next_step();
+        self.take_partition_step(step, ctx);
+    }
+
+    /// Subscribes the Kafka consumer after a change of the session's topics.
+    fn subscribe_consumer(&mut self) {
+        self.subscribe_timer.note_fired();
+        if !self.setup.is_of_group(&self.member) || self.phase.is_ending() {
+            return;
+        }
+        partition_check::subscribe(&self.setup, &self.member);
+        if !self.member.unsubscribed().is_empty() {
+            self.partition_check.require_rejoin();
         }
     }
 
@@ -611,6 +653,9 @@ impl SessionActor {
             polled_at: self.prefetch.polled_at(),
             awaits_schema: self.schemas.is_awaited(),
             idle_time: self.idle_timer.elapsed(),
+            slow_client: self.pace.slow_client(),
+            is_assignment_settled: self.partition_check.is_complete()
+                && !self.subscribe_timer.is_set(),
         }
     }
 

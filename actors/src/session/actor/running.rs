@@ -14,7 +14,7 @@ use sluice_kafka::Cursor;
 use sluice_kafka::member::{AssignmentStatus, FoundStarts, MemberOpResult, NextOp, QueuedMemberOp};
 use sluice_types::{AssignmentMode, Handover};
 
-use super::{Ctx, SessionActor, set_timer, set_timer_at};
+use super::{Ctx, SessionActor, set_single_timer, set_timer, set_timer_at};
 use crate::session::deliveries::DELIVERY_ACK_TIMEOUT;
 use crate::session::mailbox::SessionReply;
 use crate::session::operations::ending::{EndOp, EndStep};
@@ -22,12 +22,14 @@ use crate::session::operations::handover::QueuedHandover;
 use crate::session::operations::opening::Opened;
 use crate::session::operations::rejoin::Rejoined;
 use crate::session::operations::rewind::{Rewind, Rewound};
+use crate::session::operations::topic_change::Changed;
 use crate::session::operations::{
     ClientOp, FollowUp, OP_TIMEOUT, OpFuture, OpId, OpSource, Outcome, SessionOp, TimeoutAction,
     assignment, commit, ending, handover, manual_assignment, opening, registry_outcome_unknown,
-    rejoin, rewind, seek, transaction,
+    rejoin, rewind, seek, topic_change, transaction,
 };
 use crate::session::phase::EndCause;
+use crate::session::readiness::Readiness;
 use crate::session::reporter;
 use crate::session::timers::Timer;
 use crate::{EndReason, Positions, SessionError};
@@ -137,6 +139,7 @@ impl SessionActor {
                     &self.setup,
                     member,
                     &self.membership,
+                    self.pace.change_for_group(),
                     cause,
                     op,
                 ))
@@ -237,6 +240,9 @@ impl SessionActor {
                 partitions,
                 reply,
             )),
+            ClientOp::ChangeTopics(change, reply) => {
+                topic_change::start(setup, member, timeout_cell, change, reply)
+            }
             ClientOp::Positions(reply) => {
                 reply.send(Ok(Positions {
                     offsets: member.state.positions(),
@@ -317,6 +323,7 @@ impl SessionActor {
                 self.start_next_op(ctx);
                 self.member.resume_if_empty();
             }
+            Outcome::TopicsChanged(recorded) => self.apply_topic_change(recorded, ctx),
             Outcome::Committed(attempt) => {
                 let follow_up = attempt.apply(setup, member, polls);
                 self.follow_up(follow_up, ctx);
@@ -421,6 +428,7 @@ impl SessionActor {
             return;
         }
         self.setup.env.metrics.rebalances.inc();
+        self.readiness.note_assignment();
         self.report_status();
         self.count_joining();
         if self.rewind.queue(&mut self.member) {
@@ -440,6 +448,22 @@ impl SessionActor {
         }
         self.apply_assignment(found, ctx);
         reply.send(Ok(reporter::assignment(&self.member)));
+    }
+
+    fn apply_topic_change(&mut self, recorded: topic_change::Recorded, ctx: &mut Ctx) {
+        // Both may have records of a topic that is removed.
+        self.polls.discard_gathered(&mut self.member);
+        self.conversions.cancel();
+        let publish = |spec| drop(self.published_spec.send_replace(spec));
+        match recorded.apply(&mut self.setup, &mut self.member, publish) {
+            Changed::Subscribe { at, adds_topics } => {
+                if adds_topics {
+                    self.readiness = Readiness::AwaitsRebalance;
+                }
+                set_single_timer(&mut self.subscribe_timer, Timer::Subscribe, at, ctx);
+            }
+            Changed::Reopen => self.stop(EndReason::TopicRecreated, ctx),
+        }
     }
 
     fn apply_rewind(&mut self, prepared: rewind::Prepared, ctx: &mut Ctx) {

@@ -187,7 +187,7 @@ impl SessionActor {
         let env = &self.setup.env;
         let spec = &self.setup.spec;
         let share = env.response_budget.of(request.principal.as_ref());
-        let max_records = request.max_records.get() as usize;
+        let max_records = self.pace.max_records(request.max_records);
         let limits = ResponseLimits {
             records: max_records.min(self.member.state.max_response_records()),
             record_bytes: request.max_bytes.get().min(self.deliveries.max_bytes()),
@@ -492,6 +492,8 @@ impl SessionActor {
         let acknowledgement = poll.kind().acknowledgement();
         self.deliveries
             .begin(number, response.record_bytes(), acknowledgement);
+        self.pace
+            .note_response(response.count(), poll.request().max_records);
         self.respond(poll, response, cursor, number);
     }
 

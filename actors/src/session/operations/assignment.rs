@@ -49,11 +49,14 @@ impl Accepted {
 
 pub(in crate::session) fn start(
     setup: &Setup,
-    member: &Member,
+    member: &mut Member,
     membership: &Membership,
-    partitions: Partitions,
+    mut partitions: Partitions,
 ) -> Option<OpFuture> {
     let connection = member.connection.clone()?;
+    if member.metadata.mode == AssignmentMode::Subscribed {
+        partitions = member.keep_subscribed(&partitions);
+    }
     let setup = setup.clone();
     let finder = member.finder();
     let mut metadata = member.metadata.clone();

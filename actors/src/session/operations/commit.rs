@@ -1,10 +1,10 @@
 //! Commits offsets to the session's group, for the client or by auto-commit.
 
 use futures::future::{OptionFuture, join};
-use sluice_kafka::Error;
 use sluice_kafka::member::{
     CommitAttempts, CommitDecision, CommitKind, CommitResult, REQUEST_TIMEOUT, split_assigned,
 };
+use sluice_kafka::{Cursor, Error};
 use sluice_runtime::Deadline;
 use sluice_types::{Offset, Offsets, Partitions, TopicPartition};
 use tokio::time::timeout;
@@ -56,6 +56,16 @@ impl ClientCommit {
         self.reply.send(response);
     }
 
+    fn reports_lost_partitions(&self) -> bool {
+        match self.what {
+            Commit::Offsets(_)
+            | Commit::Operator(_)
+            | Commit::Cursor(_)
+            | Commit::CursorUpTo(..) => true,
+            Commit::Delivered | Commit::Held(_) | Commit::Incremented(_) => false,
+        }
+    }
+
     /// Responds with the offsets that Kafka has committed.
     fn confirm(self, member: &Member, offsets: Offsets, not_assigned: Partitions) {
         if offsets.is_empty() && !not_assigned.is_empty() {
@@ -73,15 +83,6 @@ impl ClientCommit {
 struct Selection {
     offsets: Offsets,
     not_assigned: Partitions,
-}
-
-impl From<Offsets> for Selection {
-    fn from(offsets: Offsets) -> Self {
-        Self {
-            offsets,
-            not_assigned: Partitions::new(),
-        }
-    }
 }
 
 /// One attempt of a client's commit, with Kafka's response.
@@ -157,6 +158,16 @@ impl Attempt {
             // Each attempt sends all offsets, so the last one has the whole response.
             CommitDecision::Done => commit.confirm(member, result.committed, self.not_assigned),
             CommitDecision::Retry => return FollowUp::Retry(ClientOp::Commit(commit)),
+            // Their topic was deleted. The group revokes them when it notices that.
+            CommitDecision::Failed(Error::PartitionNotFound(deleted))
+                if deleted.len() + result.committed.len() == self.partitions.len() =>
+            {
+                let mut not_assigned = self.not_assigned;
+                if commit.reports_lost_partitions() {
+                    not_assigned.extend(deleted.iter());
+                }
+                commit.confirm(member, result.committed, not_assigned);
+            }
             CommitDecision::Failed(error) => commit.finish(Err(error.into())),
             CommitDecision::Fenced => {
                 commit.finish(Err(SessionError::NotOnThisNode));
@@ -263,7 +274,10 @@ fn select(setup: &Setup, member: &Member, what: &Commit) -> Result<Selection, Se
                 "is required: the session cannot know which events of its stream have arrived",
             ));
         }
-        Commit::Delivered => state.delivered_offsets().into(),
+        Commit::Delivered => Selection {
+            offsets: state.delivered_offsets(),
+            not_assigned: Partitions::new(),
+        },
         Commit::Offsets(offsets) => select_committable(member, offsets),
         Commit::Held(offsets) => select_held(member, offsets),
         Commit::Incremented(offsets) => select_held(member, &state.without_excess(offsets)),
@@ -272,16 +286,27 @@ fn select(setup: &Setup, member: &Member, what: &Commit) -> Result<Selection, Se
             targets.retain(|at, _| !state.has_committed(at));
             select_committable(member, &targets)
         }
-        Commit::Cursor(text) => state.valid_positions(&setup.decode_cursor(text)?).into(),
+        Commit::Cursor(text) => select_cursor(member, &setup.decode_cursor(text)?),
         Commit::CursorUpTo(text, ends) => {
-            let valid = state.valid_positions(&setup.decode_cursor(text)?);
+            let whole = select_cursor(member, &setup.decode_cursor(text)?);
             let ends = state.offsets_after_gaps(ends);
             let limited = ends
                 .iter()
-                .filter_map(|(at, end)| Some((at.clone(), *valid.get(&at)?.min(end))));
-            without_skipped(member, limited.collect()).into()
+                .filter_map(|(at, end)| Some((at.clone(), *whole.offsets.get(&at)?.min(end))));
+            let lost = whole.not_assigned.iter().filter(|at| ends.contains(at));
+            Selection {
+                offsets: without_skipped(member, limited.collect()),
+                not_assigned: lost.collect(),
+            }
         }
     })
+}
+
+fn select_cursor(member: &Member, cursor: &Cursor) -> Selection {
+    Selection {
+        offsets: member.state.valid_positions(cursor),
+        not_assigned: member.state.lost_partitions(cursor),
+    }
 }
 
 fn select_held(member: &Member, offsets: &Offsets) -> Selection {

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use sluice_kafka::member::{
     CommitKind, CommitResult, GroupConnection, REQUEST_TIMEOUT, leave_group,
 };
 use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::{Offsets, Partitions};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::commit::note_result;
 use super::opening::Membership;
-use super::{OpFuture, Outcome};
+use super::{OP_TIMEOUT, OpFuture, Outcome};
 use crate::session::Member;
 use crate::session::end_guard::EndGuard;
+use crate::session::pace::LimitChange;
 use crate::session::phase::EndCause;
 use crate::session::reporter::Reporter;
 use crate::session::setup::Setup;
@@ -76,6 +78,7 @@ impl EndOp {
 /// The result of the final commit.
 pub(in crate::session) struct Finished {
     op: EndOp,
+    cause: EndCause,
     commit_result: CommitResult,
 }
 
@@ -89,12 +92,16 @@ pub(in crate::session) fn start(
     setup: &Setup,
     member: &mut Member,
     membership: &Membership,
+    limit_change: LimitChange,
     cause: EndCause,
     op: EndOp,
 ) -> OpFuture {
     member.skip_gaps();
     match op.step {
-        EndStep::Finish(reason) => finish(member, reason, cause, op),
+        EndStep::Finish(reason) => {
+            let recording = record_limit(setup.clone(), limit_change);
+            finish(member, reason, cause, recording, op)
+        }
         EndStep::Leave(GroupMembershipOperation::LeaveGroup) => {
             leave(setup, member, membership, op)
         }
@@ -106,7 +113,13 @@ pub(in crate::session) fn start(
 }
 
 /// Makes the final auto-commit, if there is something to commit and the session still may.
-fn finish(member: &Member, reason: FinishReason, cause: EndCause, op: EndOp) -> OpFuture {
+fn finish(
+    member: &Member,
+    reason: FinishReason,
+    cause: EndCause,
+    recording_limit: impl Future<Output = ()> + 'static,
+    op: EndOp,
+) -> OpFuture {
     let uncommitted = match reason {
         FinishReason::Deleted if cause == EndCause::Requested => member.final_auto_commit(),
         FinishReason::Deleted | FinishReason::NodeShutdown => member.pending_auto_commit(),
@@ -114,9 +127,31 @@ fn finish(member: &Member, reason: FinishReason, cause: EndCause, op: EndOp) -> 
     };
     let committing = member.commit(uncommitted, op.deadline.instant());
     Box::pin(async move {
-        let commit_result = committing.await;
-        Outcome::Finished(Finished { op, commit_result })
+        let (commit_result, ()) = join(committing, recording_limit).await;
+        Outcome::Finished(Finished {
+            op,
+            cause,
+            commit_result,
+        })
     })
+}
+
+/// Passes what the session has learned of its client's pace on to the next sessions of its group. If
+/// that fails, they learn it again.
+async fn record_limit(setup: Setup, change: LimitChange) {
+    let LimitChange::Set(max_records) = change else {
+        return;
+    };
+    if !setup.node_has_lease() {
+        return;
+    }
+    let env = &setup.env;
+    let recording = env
+        .registry
+        .record_response_limit(&setup.claim, max_records, env.clock.now());
+    if !matches!(timeout(OP_TIMEOUT, recording).await, Ok(Ok(()))) {
+        tracing::debug!(parent: &setup.span, "cannot store the limit on responses");
+    }
 }
 
 impl Finished {
@@ -128,7 +163,7 @@ impl Finished {
     ) {
         note_result(setup, member, CommitKind::Auto, &self.commit_result);
         if self.op.step == EndStep::Finish(FinishReason::Deleted) {
-            reporter.report_stop(setup, member);
+            reporter.report_stop(setup, member, self.cause);
         }
         let _ = self.op.reply.send(true);
     }

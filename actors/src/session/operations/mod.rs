@@ -21,6 +21,7 @@ pub(super) mod recreated_topics;
 pub(super) mod rejoin;
 pub(super) mod rewind;
 pub(super) mod seek;
+pub(super) mod topic_change;
 pub(super) mod transaction;
 
 use std::cell::Cell;
@@ -39,7 +40,9 @@ use tokio::time::Instant;
 use self::commit::ClientCommit;
 use super::mailbox::SessionReply;
 use crate::session_registry::SessionRegistryError;
-use crate::{Assignment, Commit, EndReason, Positions, Seek, SessionError, WriteAndCommit};
+use crate::{
+    Assignment, Commit, EndReason, Positions, Seek, SessionError, TopicChange, WriteAndCommit,
+};
 
 /// How long a rebalance, or the end of the session, waits for the op that is running.
 pub(super) const OP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,6 +65,7 @@ pub(super) enum Outcome {
     Rejoined(rejoin::Rejoined),
     RewindPrepared(rewind::Prepared),
     Sought(seek::Recorded),
+    TopicsChanged(topic_change::Recorded),
     Committed(commit::Attempt),
     AutoCommitted(CommitResult),
     Transacted(transaction::Attempt),
@@ -101,6 +105,7 @@ pub(crate) enum ClientOp {
     Seek(Seek, SessionReply<Offsets>),
     Positions(SessionReply<Positions>),
     Assign(Partitions, SessionReply<Assignment>),
+    ChangeTopics(Box<TopicChange>, SessionReply<()>),
     AutoCommit,
 }
 
@@ -112,6 +117,7 @@ impl QueuedRequest for ClientOp {
             Self::Seek(_, reply) => Some(reply.deadline.instant()),
             Self::Positions(reply) => Some(reply.deadline.instant()),
             Self::Assign(_, reply) => Some(reply.deadline.instant()),
+            Self::ChangeTopics(_, reply) => Some(reply.deadline.instant()),
             Self::AutoCommit => None,
         }
     }
@@ -123,13 +129,14 @@ impl QueuedRequest for ClientOp {
             Self::Seek(_, reply) => reply.is_closed(),
             Self::Positions(reply) => reply.is_closed(),
             Self::Assign(_, reply) => reply.is_closed(),
+            Self::ChangeTopics(_, reply) => reply.is_closed(),
             Self::AutoCommit => false,
         }
     }
 
     fn precondition(&self) -> RequestPrecondition {
         match self {
-            Self::Assign(..) => RequestPrecondition::None,
+            Self::Assign(..) | Self::ChangeTopics(..) => RequestPrecondition::None,
             // A client that has the response may send a request on another connection before the
             // acknowledgement arrives.
             Self::Positions(..) => RequestPrecondition::AssignedAndDelivered,
@@ -161,7 +168,8 @@ impl ClientOp {
         match self {
             Self::Commit(commit) => !matches!(commit.what, Commit::Operator(_)),
             Self::Seek(what, _) => !matches!(what, Seek::Operator { .. }),
-            _ => true,
+            Self::ChangeTopics(..) | Self::AutoCommit => false,
+            Self::Transaction(..) | Self::Positions(_) | Self::Assign(..) => true,
         }
     }
     pub(super) fn refuse(self, error: SessionError) {
@@ -171,6 +179,7 @@ impl ClientOp {
             Self::Seek(_, reply) => reply.refuse(error),
             Self::Positions(reply) => reply.refuse(error),
             Self::Assign(_, reply) => reply.refuse(error),
+            Self::ChangeTopics(_, reply) => reply.refuse(error),
             Self::AutoCommit => {}
         }
     }
@@ -212,7 +221,7 @@ impl OpSource {
         match op {
             NextOp::Member(QueuedMemberOp::User(SessionOp::Rejoin)) => Self::Rejoin,
             NextOp::Member(_) => Self::Kafka,
-            NextOp::Request(ClientOp::AutoCommit) => Self::Node,
+            NextOp::Request(ClientOp::AutoCommit | ClientOp::ChangeTopics(..)) => Self::Node,
             NextOp::Request(ClientOp::Assign(..) | ClientOp::Seek(..)) => Self::NewStarts,
             NextOp::Request(_) => Self::Client,
         }

@@ -99,7 +99,8 @@ impl NewMember {
     ) {
         if self.is_claim_confirmed
             && let Some(assigned) = &self.assigned
-            && member.continue_with(&self.connection, assigned)
+            && let subscribed = member.keep_subscribed(assigned)
+            && member.continue_with(&self.connection, &subscribed)
         {
             membership.confirm(self.member_id);
             return;

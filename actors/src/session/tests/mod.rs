@@ -6,6 +6,7 @@ mod recreated_topics;
 mod rewinds;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,9 +21,9 @@ use sluice_kafka::mock_broker::{MockBroker, TOPIC, mock_broker};
 use sluice_kafka::{Config, Error, Kafka, NoKafkaUsers, SessionMetadata};
 use sluice_runtime::{Deadline, ResponseBudget};
 use sluice_types::{
-    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format,
-    IsolationLevel, KnownTopics, OffsetReset, Partition, PartitionMap, Partitions, RecordRef,
-    SeekSeq, SessionSpec, StartOverride, SystemClock, Timestamp, TopicPartition,
+    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, GroupId,
+    IsolationLevel, KnownTopics, NewSubscription, OffsetReset, Partition, PartitionMap, Partitions,
+    RecordRef, SeekSeq, SessionSpec, StartOverride, SystemClock, Timestamp, TopicPartition,
 };
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Receiver;
@@ -102,6 +103,28 @@ impl SessionRegistry for OwnerStub {
     ) -> Result<(), SessionRegistryError> {
         self.assignment_received.notify_one();
         std::future::pending().await
+    }
+
+    async fn record_subscription(
+        &self,
+        _: &Claim,
+        _: SeekSeq,
+        _: NewSubscription,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
+    }
+
+    fn response_limit(&self, _: &GroupId, _: Timestamp) -> Option<NonZeroU32> {
+        None
+    }
+
+    async fn record_response_limit(
+        &self,
+        _: &Claim,
+        _: Option<NonZeroU32>,
+        _: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
     }
 }
 

@@ -264,7 +264,7 @@ operation! {
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({"offsets": {"orders": {"0": 8}}, "from": {"orders": {"0": 7}}}))]
 struct GroupSeekRequest {
-    /// The offset of the next record to read, for 1 to 10,000 partitions of at most 100 topics.
+    /// The offset of the next record to read, for 1 to 10,000 partitions of at most 1,000 topics.
     #[schema(value_type = ApiOffsets)]
     offsets: ByPartition<ApiOffset>,
     /// These partitions of `offsets` are moved only if the group is at this offset.

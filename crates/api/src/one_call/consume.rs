@@ -285,7 +285,7 @@ impl OwnerCall for ConsumeParameters {
     async fn run(&self, here: Here<'_, SharedSession>) -> Result<Self::Output, CallError> {
         let call = here.call;
         let session = here.target.handle();
-        if !is_shared_session(session.spec(), &here.to.spec) {
+        if !is_shared_session(&session.spec(), &here.to.spec) {
             return Err(Error::ConsumerExists.into());
         }
         let poll = PollRequest {

@@ -4,6 +4,7 @@
 //! and its settings are a [`RestInstance`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -289,10 +290,10 @@ pub(super) async fn subscribe(request: &mut RequestContext) -> Result<Reply, Pro
             compile_pattern(&pattern).map_err(|it| invalid_field("topic_pattern", it))?;
             Some(TopicSelector::Pattern(pattern))
         }
-        None if body.topics.is_none() || names.len() > MAX_TOPICS => {
+        None if body.topics.is_none() || names.len() > MAX_SESSION_TOPICS => {
             return Err(invalid_field(
                 "topics",
-                format!("or topic_pattern is required, with at most {MAX_TOPICS} topics"),
+                format!("or topic_pattern is required, with at most {MAX_SESSION_TOPICS} topics"),
             ));
         }
         None => (!names.is_empty()).then(|| TopicSelector::Names(names.clone())),
@@ -354,7 +355,7 @@ async fn select(
     let ownership = &here.node.ownership;
     let session = here.target;
     let deadline = here.call.deadline();
-    let mut spec = session.handle().spec().clone();
+    let mut spec = Arc::unwrap_or_clone(session.handle().spec());
     spec.topics = Vec::new();
     spec.options.selector = selector;
     let spec = ownership
@@ -420,12 +421,12 @@ pub(super) struct PartitionsBody {
 pub(super) async fn read_partitions(request: &mut RequestContext) -> Result<Partitions, Problem> {
     let body: PartitionsBody = read(request).await?;
     let partitions: Partitions = body.partitions.iter().map(Position::at).collect();
-    if partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
+    if partitions.topics().len() <= MAX_SESSION_TOPICS && partitions.len() <= 10_000 {
         Ok(partitions)
     } else {
         Err(invalid_field(
             "partitions",
-            format!("must have at most 10,000 partitions of {MAX_TOPICS} topics"),
+            format!("must have at most 10,000 partitions of {MAX_SESSION_TOPICS} topics"),
         ))
     }
 }
@@ -482,13 +483,14 @@ impl OwnerCall for Assign {
         if self.partitions.is_empty() {
             return select(here, None).await;
         }
+        let current = handle.spec();
         let applied = RequiredRights {
-            filter: Some(&handle.spec().options.filter),
+            filter: Some(&current.options.filter),
             ..self.required_rights(here.to)
         };
         if !here.call.caller().has_rights(&applied) {
             // The session is opened again with the filter for these topics, and is found again.
-            let mut spec = handle.spec().clone();
+            let mut spec = Arc::unwrap_or_clone(handle.spec());
             spec.options.filter = self.filter.clone();
             commit_before_change(session, deadline).await?;
             here.node

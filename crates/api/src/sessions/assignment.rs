@@ -76,7 +76,7 @@ operation! {
         UnsupportedByDevBroker, RebalanceInProgress, OutcomeUnknown,
     ]],
     body_rules: json!({"allOf": [{"properties": {
-        "topics": {"type": "object", "minProperties": 1, "maxProperties": MAX_TOPICS},
+        "topics": {"type": "object", "minProperties": 1, "maxProperties": MAX_SESSION_TOPICS},
     }}]}),
     openapi: {
         operation_id = "assign",
@@ -91,7 +91,7 @@ operation! {
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({"topics": {"orders": [0, 1]}}))]
 pub(super) struct AssignRequest {
-    /// The numbers of the partitions, by topic: at least one partition, at most 100 topics and
+    /// The numbers of the partitions, by topic: at least one partition, at most 1,000 topics and
     /// 10,000 partitions.
     #[schema(value_type = BTreeMap<ApiTopicName, PartitionList>)]
     pub(super) topics: ListedPartitions,
@@ -150,8 +150,9 @@ impl OwnerCall for Assign {
     async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
         let session = here.target.handle();
         // The session keeps the filter that it got for the topics of its subscribe.
+        let current = session.spec();
         let applied = RequiredRights {
-            filter: Some(&session.spec().options.filter),
+            filter: Some(&current.options.filter),
             ..self.required_rights(here.to)
         };
         here.call.caller().check(&applied)?;

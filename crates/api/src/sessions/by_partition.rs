@@ -99,11 +99,11 @@ fn check_counts(topics: &Map<String, Value>) -> Option<String> {
         _ => 0,
     };
     let partitions: usize = topics.values().map(count).sum();
-    let is_too_many = topics.len() > MAX_TOPICS || partitions > MAX_PARTITIONS;
+    let is_too_many = topics.len() > MAX_SESSION_TOPICS || partitions > MAX_PARTITIONS;
     is_too_many.then(|| {
         let named = topics.len();
         format!(
-            "must name at most {MAX_TOPICS} topics and {MAX_PARTITIONS} partitions, not {named} and {partitions}"
+            "must name at most {MAX_SESSION_TOPICS} topics and {MAX_PARTITIONS} partitions, not {named} and {partitions}"
         )
     })
 }

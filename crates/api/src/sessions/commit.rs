@@ -15,8 +15,8 @@ operation! {
     /// committed do not come again, unless you seek or send an older cursor. For that, a commit can
     /// move the position forward after a failover or a rebalance. To skip records, seek.
     ///
-    /// Partitions that the session no longer holds are not committed. If it holds none of them, the
-    /// response is 409 `partition_not_assigned`.
+    /// Partitions that the session has lost, or whose topic was deleted, are not committed. If that is so
+    /// for all partitions of `offsets` or `cursor`, the response is 409 `partition_not_assigned`.
     COMMIT: POST "/api/consumers/{id}/commit" => serve_routed(commit),
     effect: Write,
     audit: Commit,
@@ -30,11 +30,11 @@ operation! {
         {"allOf": [
             fields_present(&["cursor"]),
             fields_absent(&["offsets"]),
-            {"properties": {"up_to": {"maxProperties": MAX_TOPICS}}},
+            {"properties": {"up_to": {"maxProperties": MAX_SESSION_TOPICS}}},
         ]},
         {"allOf": [
             fields_absent(&["cursor", "up_to"]),
-            {"properties": {"offsets": {"maxProperties": MAX_TOPICS}}},
+            {"properties": {"offsets": {"maxProperties": MAX_SESSION_TOPICS}}},
         ]},
     ]}),
     openapi: {
@@ -51,7 +51,7 @@ operation! {
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({}))]
 struct CommitRequest {
-    /// The offset of the next record to read, for each partition: at most 100 topics and 10,000
+    /// The offset of the next record to read, for each partition: at most 1,000 topics and 10,000
     /// partitions. Cannot be combined with `cursor`.
     #[schema(value_type = Option<ApiOffsets>)]
     offsets: Option<ByPartition<ApiOffset>>,
@@ -72,8 +72,8 @@ pub(super) struct CommitResponse {
     /// The committed offsets. They can be higher than in the request, because offsets without a
     /// record are skipped.
     offsets: ApiOffsets,
-    /// Partitions that the session no longer holds, or whose offset is from before an operator
-    /// moved the group. They were not committed.
+    /// Partitions that the session has lost, whose topic was deleted, or whose offset is from before an
+    /// operator moved the group. They were not committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     not_assigned: Option<ApiPartitions>,

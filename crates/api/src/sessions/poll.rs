@@ -4,7 +4,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_actors::{Commit, PollRequest, PollResponse, ResponseWriter};
+use sluice_actors::{Commit, PollRequest, PollResponse, ResponseWriter, SessionError};
 
 use super::ToSession;
 use crate::prelude::*;
@@ -44,7 +44,11 @@ impl Poll {
             && let Some(cursor) = &self.after
         {
             let commit = Commit::Cursor(cursor.clone());
-            handle.commit(commit, deadline).await?;
+            match handle.commit(commit, deadline).await {
+                // The generation of the response tells the client that it has lost partitions.
+                Ok(_) | Err(SessionError::Kafka(sluice_kafka::Error::NotAssigned(_))) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         if let Some(limit) = call.routed.refusal {
             handle.renew();

@@ -70,9 +70,9 @@ impl Recipient for NewSession {
         let spec = self.spec.clone();
         let from = self.resume_from.clone();
         let deadlines = call.times.subscribe_deadlines();
-        let subscribing = node
-            .ownership
-            .subscribe(id, spec, from, deadlines, &call.routed);
+        let subscribing =
+            node.ownership
+                .subscribe_or_change(id, spec, from, deadlines, &call.routed);
         Ok(subscribing.await?)
     }
 }

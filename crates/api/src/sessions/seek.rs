@@ -26,7 +26,7 @@ operation! {
         {"allOf": [fields_present(&["topic", "timestamp"]), fields_absent(&["offset", "offsets"])]},
         {"allOf": [
             {"required": ["offsets"], "properties": {
-                "offsets": {"type": "object", "minProperties": 1, "maxProperties": MAX_TOPICS},
+                "offsets": {"type": "object", "minProperties": 1, "maxProperties": MAX_SESSION_TOPICS},
             }},
             fields_absent(&["topic", "partition", "offset", "timestamp"]),
         ]},
@@ -56,7 +56,7 @@ struct SeekRequest {
     /// Instead of `offset`: the first record at or after this time, in milliseconds since
     /// 1970-01-01 UTC, or the end of the partition if there is none.
     timestamp: Option<Integer<0, { i64::MAX }>>,
-    /// Instead of all other fields: the target of each partition, for at most 100 topics and 10,000
+    /// Instead of all other fields: the target of each partition, for at most 1,000 topics and 10,000
     /// partitions.
     #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiSeekTarget>>>)]
     offsets: Option<ByPartition<ApiSeekTarget>>,

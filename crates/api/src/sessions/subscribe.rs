@@ -13,8 +13,9 @@ use crate::prelude::*;
 operation! {
     /// Creates a session, which joins the consumer group.
     ///
-    /// If a session with this `consumer_id` and the same specification exists, the response is that
-    /// session. If its specification differs, the response is 409 `consumer_exists`.
+    /// If a session with this `consumer_id` exists in the same group, the response is that session. If
+    /// its topics or options differ, it gets the new ones. If it belongs to another group or principal,
+    /// the response is 409 `consumer_exists`.
     ///
     /// The response comes when the group has assigned partitions to the session, or after 10 s with
     /// those assigned so far. Reading starts at the committed offsets, even in an existing session.
@@ -26,7 +27,7 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
         NoCommittedOffset, SchemaRegistryNotConfigured, TooManySessions, UnsupportedByDevBroker,
-        RebalanceInProgress, PartitionUnavailable, SessionFailed, UpgradeInProgress,
+        RebalanceInProgress, PartitionUnavailable, SessionFailed, OutcomeUnknown, UpgradeInProgress,
     ]],
     openapi: {
         operation_id = "subscribe",
@@ -43,7 +44,7 @@ struct SubscribeRequest {
     /// The consumer group that the session joins.
     group_id: ApiGroupId,
     /// The topics to read: {min} to {max}, all different. Required without `topic_pattern`.
-    topics: Option<Topics>,
+    topics: Option<SessionTopics>,
     /// Instead of `topics`: a regular expression for whole names. The session reads the matching
     /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Those
     /// are read from their beginning. Names that begin with `__` never match.

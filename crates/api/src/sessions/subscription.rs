@@ -1,5 +1,9 @@
 //! Changes the topics of a session.
 
+use std::sync::Arc;
+
+use sluice_actors::ResumeFrom;
+use sluice_runtime::Deadline;
 use sluice_types::TopicSelector;
 
 use super::subscribe::require_topics;
@@ -9,11 +13,9 @@ use crate::prelude::*;
 operation! {
     /// Replaces the topics of the session.
     ///
-    /// The session leaves its group and joins it again, which causes a rebalance. It continues at its
-    /// positions in the partitions that it gets back, and at the committed offsets in all others. A
-    /// manually assigned session becomes a subscribed one. The same subscription again changes nothing.
-    ///
-    /// A later subscribe with this `consumer_id` must have the new topics.
+    /// The group rebalances, and the response comes after that, or after 10 s. With `cooperative-sticky`,
+    /// the session keeps its partitions and cursors in the topics that stay. A manually assigned session
+    /// becomes a subscribed one. The same subscription again changes nothing.
     RESUBSCRIBE: PUT "/api/consumers/{id}/subscription" => serve_routed(resubscribe),
     effect: Write,
     audit: Subscribe,
@@ -35,7 +37,7 @@ operation! {
 #[schema(example = json!({"topics": ["orders"]}))]
 struct SubscriptionRequest {
     /// The topics to read: {min} to {max}, all different.
-    topics: Option<Topics>,
+    topics: Option<SessionTopics>,
     /// A regular expression for the whole names of the topics, as in a subscribe request.
     topic_pattern: Option<TopicPattern>,
 }
@@ -102,7 +104,7 @@ impl OwnerCall for Resubscribe {
         let session = here.target;
         let deadline = here.call.deadline();
         session.handle().renew();
-        let mut spec = session.handle().spec().clone();
+        let mut spec = Arc::unwrap_or_clone(session.handle().spec());
         spec.topics = self.topics.clone();
         spec.options.selector = self.selector.clone();
         let spec = ownership
@@ -110,6 +112,14 @@ impl OwnerCall for Resubscribe {
             .await?;
         let topics = spec.topics.clone();
         ownership.resubscribe(session, spec, deadline).await?;
+        // The change is stored. The next request reports why the session gets no partitions, and waits
+        // for a session that is opened again.
+        let assignment_timeout = here.call.times.subscribe_deadlines().assignment;
+        let until = deadline.min(Deadline::after(assignment_timeout));
+        let _ = session
+            .handle()
+            .wait_until_ready(ResumeFrom::Position, until)
+            .await;
         Ok(SubscriptionResponse { topics })
     }
 }

@@ -90,9 +90,9 @@ fn limits_of_a_subscribe_are_inclusive() {
         subscribe(json!({"group_id": "g", "topics": topics, "session_timeout_ms": timeout}))
     };
     let names = |count: usize| (0..count).map(|n| format!("t{n}")).collect::<Vec<_>>();
-    assert!(with(names(100), 1_000).is_ok());
+    assert!(with(names(1_000), 1_000).is_ok());
     assert!(with(names(1), 3_600_000).is_ok());
-    assert_eq!(error_fields(with(names(101), 1_000)), ["topics"]);
+    assert_eq!(error_fields(with(names(1_001), 1_000)), ["topics"]);
     assert_eq!(
         error_fields(with(names(0), 3_600_001)),
         ["topics", "session_timeout_ms"]
@@ -269,7 +269,9 @@ fn the_number_of_topics_and_partitions_in_a_request_is_limited() {
     };
     let numbers: Vec<usize> = (0..101).collect();
     let by_number: Value = numbers.iter().map(|n| (n.to_string(), json!(7))).collect();
-    for (count, partitions, is_accepted) in [(100, 100, true), (101, 1, false), (100, 101, false)] {
+    for (count, partitions, is_accepted) in
+        [(1_000, 10, true), (1_001, 1, false), (100, 101, false)]
+    {
         let listed = topics(count, &json!(numbers[..partitions]));
         let assigned = assign(json!({"topics": listed}));
         assert_eq!(assigned.is_ok(), is_accepted);

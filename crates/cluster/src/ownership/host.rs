@@ -1,6 +1,7 @@
 //! Defines the operations on local sessions that the ownership code needs. In tests, a fake
 //! implements them.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +10,14 @@ use sluice_actors::{
     GroupMembershipOperation, OpenRequest, ReadySession, ResumeFrom, SessionError, SessionHandle,
     SessionSnapshot, Sessions,
 };
+use sluice_kafka::admin::Admin;
+use sluice_kafka::member::RETRY_DELAY;
 use sluice_kafka::{Error, Kafka};
 use sluice_runtime::{Admission, Deadline};
-use sluice_types::{Claim, ConsumerId, Handover, KafkaIdentity, KnownTopics, TopicName};
+use sluice_types::{Claim, ConsumerId, GroupId, Handover, KafkaIdentity, KnownTopics, TopicName};
+
+/// The beginning of the metadata of each commit that a session makes.
+const SESSION_COMMIT_PREFIX: &str = "sluice/";
 
 /// Access to the sessions on this node: [`Sessions`]. Each method calls the method of the same name
 /// there.
@@ -26,6 +32,13 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> impl Future<Output = Result<KnownTopics, Error>> + Send;
+    /// Returns the topics in which a session has made a group's latest commit, as far as Kafka shows them.
+    fn committed_topics(
+        &self,
+        group: &GroupId,
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<BTreeSet<TopicName>, Error>> + Send;
     /// Returns whether a broker responds now.
     fn is_kafka_reachable(&self) -> impl Future<Output = bool> + Send;
     /// Returns how long Kafka keeps a member that sends no heartbeats.
@@ -105,6 +118,37 @@ impl SessionHost for LocalHost {
         self.kafka
             .describe_topics_with_ids(topics, identity, deadline)
             .await
+    }
+
+    async fn committed_topics(
+        &self,
+        group: &GroupId,
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> Result<BTreeSet<TopicName>, Error> {
+        let admin = Admin {
+            kafka: &self.kafka,
+            identity: identity.clone(),
+            deadline,
+        };
+        loop {
+            match admin.committed(group.clone(), None).await {
+                Ok(mut commits) => {
+                    commits.retain(|_, (_, metadata)| metadata.starts_with(SESSION_COMMIT_PREFIX));
+                    return Ok(commits.iter().map(|(at, _)| at.topic).collect());
+                }
+                // The coordinator may be loading its offsets.
+                Err(error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout)) => {
+                    self.kafka.check_circuit_breaker()?;
+                    if deadline.remaining() <= RETRY_DELAY {
+                        return Err(error);
+                    }
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                // Kafka cannot list offsets, or refuses the group. The join reports the latter.
+                Err(_) => return Ok(BTreeSet::new()),
+            }
+        }
     }
 
     async fn is_kafka_reachable(&self) -> bool {

@@ -22,6 +22,7 @@ mod following;
 mod handover;
 mod host;
 mod locate;
+mod new_topics;
 mod node_process;
 mod observer;
 mod placement;
@@ -34,6 +35,7 @@ mod subscribe;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod topic_selection;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,10 +62,10 @@ pub use host::{LocalHost, RunningSession, SessionHost};
 pub use locate::LocalSession;
 pub use node_process::NodeProcess;
 pub use observer::{SessionChange, SessionObserver};
-pub use resubscribe::compile_pattern;
 pub use routed_request::{Owner, RoutedRequest, ServedBy, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
 pub use subscribe::SubscribeDeadlines;
+pub use topic_selection::compile_pattern;
 
 use sluice_access_rules::needed_rights;
 

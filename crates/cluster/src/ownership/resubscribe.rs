@@ -1,147 +1,46 @@
-//! Changes the topics of a session: for its client, or because its [`TopicSelector`] selects others
+//! Changes the specification of a session: for its client, or because its selector selects other topics
 //! now.
 //!
+//! If only the topics change and the group rebalances cooperatively, the running session does that in
+//! place. Any other change needs a new Kafka consumer:
+//!
 //! ```text
-//!   the session stops and ---> its member leaves ---> Resubscribe: new topics, ---> it is opened,
-//!   returns its positions      the group              positions and epoch           and joins again
+//!   the session stops and ---> its member leaves ---> Resubscribe: new specification, ---> it is opened,
+//!   returns its positions      the group, or stays    positions and epoch                  and joins again
 //! ```
-//! Kafka gives a static member that joins again its old partitions, whatever its topics are. So the
-//! member leaves before the registry changes. If the owner is lost in between, the session
-//! continues with its old topics, at the committed offsets.
+//! Kafka gives a static member that joins again its old partitions, whatever its topics are. So with
+//! other topics, the member leaves before the registry changes. If the owner is lost in between, the
+//! session continues as it was, at the committed offsets.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use regex::bytes::{Regex, RegexBuilder};
-use sluice_access_rules::{Caller, CredentialKind};
-use sluice_actors::SessionError;
+use sluice_actors::{ResumeFrom, SessionError, TopicChange};
 use sluice_kafka::Error;
-use sluice_raft::{Command, CommandOutcome, Move, NewSubscription, SessionView};
+use sluice_raft::{Command, CommandOutcome, Move, Session, SessionView};
 use sluice_runtime::Deadline;
-use sluice_types::{AssignmentMode, KafkaIdentity, SessionSpec, TopicName, TopicSelector};
+use sluice_types::{
+    AssignmentMode, ConsumerId, KafkaIdentity, NewSubscription, SessionSpec, TopicName,
+};
+use tokio::time::Instant;
 
 use super::core::Core;
-use super::{LocalHost, LocalSession, Ownership};
+use super::error::located;
+use super::host::RunningSession;
+use super::locate::locate;
+use super::{
+    LocalHost, LocalSession, Ownership, RoutedRequest, SubscribeDeadlines, SubscribeResult,
+    new_topics,
+};
+use crate::operations::Located;
 
-/// How often the owner looks for topics that a session has named, and that were missing.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// The number of checks for each matching of patterns, which needs the list of all topics.
-const CHECKS_PER_LISTING: u64 = 5;
 /// How long each of the steps may take.
-const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_CONCURRENT_CHANGES: usize = 64;
-const MAX_PATTERN_LENGTH: usize = 1_000;
-/// The limit on the memory of a compiled pattern, and with it the time for one name.
-const MAX_PATTERN_BYTES: usize = 64 << 10;
-/// The registry stores the filters of a role for each topic, and a claim can list many groups.
-const MAX_REQUIRED_FILTER_BYTES: usize = 256 << 10;
-
-type PartitionCounts = BTreeMap<TopicName, i32>;
-
-/// Compiles the pattern of a [`TopicSelector`].
-///
-/// # Errors
-/// If the pattern is not valid. The text completes the sentence "The pattern …".
-pub fn compile_pattern(pattern: &str) -> Result<Regex, String> {
-    if !(1..=MAX_PATTERN_LENGTH).contains(&pattern.chars().count()) {
-        return Err(format!("must have 1 to {MAX_PATTERN_LENGTH} characters"));
-    }
-    let compile = |text: &str| {
-        RegexBuilder::new(text)
-            .unicode(false)
-            .size_limit(MAX_PATTERN_BYTES)
-            .build()
-    };
-    // Alone first, because `a)|(b` would be valid within the parentheses.
-    let whole = compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")));
-    whole.map_err(|error| {
-        let reason = error.to_string();
-        let reason = reason.lines().last().unwrap_or_default();
-        format!("must be a regular expression without look-around and backreferences ({reason})")
-    })
-}
-
-/// Returns those of `topics` that the selector selects.
-fn matching<'t>(
-    selector: &TopicSelector,
-    topics: impl Iterator<Item = &'t TopicName>,
-) -> Result<Vec<TopicName>, Error> {
-    Ok(match selector {
-        TopicSelector::Names(names) => topics.filter(|it| names.contains(it)).cloned().collect(),
-        TopicSelector::Pattern(pattern) => {
-            let pattern = compile_pattern(pattern).map_err(Error::Internal)?;
-            let is_match = |name: &TopicName| {
-                !name.is_internal() && pattern.is_match(name.as_str().as_bytes())
-            };
-            topics.filter(|it| is_match(it)).cloned().collect()
-        }
-    })
-}
-
-/// Returns the specification with the topics that its selector selects among the `existing` ones,
-/// and with the filter that the rules require for them.
-fn select(
-    mut spec: SessionSpec,
-    existing: &PartitionCounts,
-    caller: &Caller,
-) -> Result<SessionSpec, SessionError> {
-    if let Some(selector) = &spec.options.selector {
-        let readable = existing.keys().filter(|topic| caller.can_read_some(topic));
-        spec.topics = matching(selector, readable)?;
-    }
-    if spec.topics.len() > TopicSelector::MAX_TOPICS {
-        return Err(SessionError::TooManyTopics(spec.topics.len()));
-    }
-    spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
-    let required = spec.options.filter.required.values().flatten();
-    let texts = required.flat_map(|filter| filter.fields().flat_map(|(_, texts)| texts));
-    let bytes = texts.map(String::len).sum();
-    let limit = MAX_REQUIRED_FILTER_BYTES;
-    if bytes > limit {
-        return Err(SessionError::FiltersTooLarge { bytes, limit });
-    }
-    if let Some(identity) = caller
-        .identity()
-        .filter(|_| spec.options.selector.is_some())
-    {
-        // The filters of later topics are filled in without the client's token.
-        spec.options.filter.claims = identity.claims().clone();
-    }
-    Ok(spec)
-}
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Ownership {
-    /// Fills in the topics of a specification that has a selector, and the filter of any.
-    ///
-    /// # Errors
-    /// [`SessionError::TooManyTopics`], [`SessionError::FiltersTooLarge`], and those of
-    /// [`Kafka::list_topics`](sluice_kafka::Kafka::list_topics).
-    pub async fn select_topics(
-        &self,
-        spec: SessionSpec,
-        caller: &Caller,
-        deadline: Deadline,
-    ) -> Result<SessionSpec, SessionError> {
-        let kafka = &self.core.host.kafka;
-        let identity = caller.kafka_identity();
-        let existing = match &spec.options.selector {
-            None => return select(spec, &PartitionCounts::new(), caller),
-            Some(TopicSelector::Names(names)) => {
-                kafka.describe_topics(names, &identity, deadline).await?
-            }
-            Some(TopicSelector::Pattern(_)) => kafka.list_topics(&identity, deadline).await?,
-        };
-        let caller = caller.clone();
-        kafka
-            .blocking
-            .run(move || select(spec, &existing, &caller))
-            .await?
-    }
-
-    /// Gives a session the topics and options of `spec`. If that is a change, it
-    /// is opened again, with its positions in the topics that stay.
+    /// Gives a session the specification `spec`, except for its principal and its group. It keeps its
+    /// positions in the topics that stay.
     ///
     /// The change continues if the future is dropped.
     ///
@@ -165,19 +64,70 @@ impl Ownership {
         spawn_change(&self.core, session, spec, Cause::Client, deadline).await
     }
 
-    /// Keeps the topics of this node's sessions in line with their selectors, until the node stops.
-    pub async fn follow_selectors(self) {
-        let checking = async {
-            for number in 1_u64.. {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                check_selectors(&self.core, number.is_multiple_of(CHECKS_PER_LISTING)).await;
+    /// Subscribes like [`subscribe`](Self::subscribe). If the id belongs to a session of the same
+    /// principal and group with another specification, that session gets the new one: its program has
+    /// been restarted with other settings.
+    ///
+    /// # Errors
+    /// Those of `subscribe` and of [`resubscribe`](Self::resubscribe).
+    pub async fn subscribe_or_change(
+        &self,
+        id: ConsumerId,
+        spec: SessionSpec,
+        from: ResumeFrom,
+        deadlines: SubscribeDeadlines,
+        request: &RoutedRequest,
+    ) -> Result<Located<SubscribeResult>, super::Error> {
+        use super::Error::{ConsumerExists, ConsumerNotFound, OwnerUnavailable};
+        let subscribe =
+            || self.subscribe(id.clone(), spec.clone(), from.clone(), deadlines, request);
+        match subscribe().await {
+            Err(ConsumerExists) => {}
+            result => return result,
+        }
+        let is_foreign = |session: &Session| !is_same_client(session, &spec);
+        if self
+            .core
+            .registry
+            .lookup(&id)
+            .is_some_and(|it| is_foreign(&it))
+        {
+            return Err(ConsumerExists);
+        }
+        let session = match located(locate(&self.core, &id, deadlines.steps, request, None).await) {
+            Ok(Located::Here(session)) if is_foreign(session.entry()) => {
+                return Err(ConsumerExists);
             }
+            Ok(Located::Here(session)) => session,
+            Ok(Located::At(owner)) => return Ok(Located::At(owner)),
+            Err(ConsumerNotFound) => return subscribe().await,
+            Err(error) => return Err(error),
         };
-        tokio::select! {
-            () = checking => {}
-            () = self.core.wait_until_stopped() => {}
+        // In these cases, another request or a move has come between. The client tries again.
+        match self
+            .resubscribe(&session, spec.clone(), deadlines.steps)
+            .await
+        {
+            Ok(()) => {}
+            Err(SessionError::NotOnThisNode | SessionError::HandoverInProgress) => {
+                return Err(OwnerUnavailable);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        match subscribe().await {
+            Err(ConsumerExists) => Err(OwnerUnavailable),
+            result => result,
         }
     }
+}
+
+/// Returns whether a subscribe request with this specification is from the session's own client.
+/// The REST Proxy's API refuses to create an instance twice.
+fn is_same_client(session: &Session, spec: &SessionSpec) -> bool {
+    let principal = |spec: &SessionSpec| spec.principal.as_ref().map(|it| it.name.clone());
+    spec.options.rest_instance.is_none()
+        && session.spec.group_id == spec.group_id
+        && principal(&session.spec) == principal(spec)
 }
 
 impl LocalSession {
@@ -188,84 +138,15 @@ impl LocalSession {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Cause {
+pub(super) enum Cause {
     Client,
-    NewTopics,
+    /// The other members of the group get the same topics, and subscribe to them at this time.
+    Selector {
+        subscribe_at: Instant,
+    },
 }
 
-async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
-    let kafka = &core.host.kafka;
-    let mut listed = HashMap::new();
-    let mut changes = Vec::new();
-    for session in core.registry.owned_by(&core.identity.node()) {
-        let spec = &session.spec;
-        let deadline = Deadline::after(STEP_TIMEOUT);
-        let missing: Vec<TopicName> = match &spec.options.selector {
-            _ if session.is_deleting() || session.mode != AssignmentMode::Subscribed => continue,
-            Some(TopicSelector::Names(names)) if names.len() > spec.topics.len() => names
-                .iter()
-                .filter(|name| !spec.topics.contains(name))
-                .cloned()
-                .collect(),
-            Some(TopicSelector::Pattern(_)) if with_patterns => Vec::new(),
-            _ => continue,
-        };
-        // Sessions that ask the same share the response. Patterns ask for all topics.
-        let question = (spec.kafka_user.clone(), missing);
-        if !listed.contains_key(&question) {
-            let identity = KafkaIdentity::shared(spec.kafka_user.clone());
-            let response = match question.1.as_slice() {
-                [] => kafka.list_topics(&identity, deadline).await,
-                missing => kafka.describe_topics(missing, &identity, deadline).await,
-            };
-            listed.insert(question.clone(), response.map(Arc::new));
-        }
-        let mut existing = match &listed[&question] {
-            Ok(existing) => Arc::clone(existing),
-            Err(error) => {
-                tracing::debug!(%error, "cannot look for new topics");
-                continue;
-            }
-        };
-        if !question.1.is_empty() {
-            Arc::make_mut(&mut existing).extend(spec.topics.iter().map(|topic| (topic.clone(), 0)));
-        }
-        let wanted = spec.clone();
-        let caller = caller_of(core, spec);
-        let selected = kafka
-            .blocking
-            .run(move || select(wanted, &existing, &caller))
-            .await;
-        match selected.unwrap_or_else(|error| Err(error.into())) {
-            Ok(selected) if selected.topic_set() == spec.topic_set() => {}
-            Ok(selected) => changes.push((session, selected)),
-            Err(error) => {
-                tracing::warn!(consumer_id = %session.id, %error, "the session keeps its topics")
-            }
-        }
-    }
-    let changing = futures::stream::iter(changes).for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| async move {
-        let id = session.id.clone();
-        let deadline = Deadline::after(STEP_TIMEOUT);
-        if let Err(error) = spawn_change(core, session, spec, Cause::NewTopics, deadline).await {
-            tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
-        }
-    });
-    changing.await;
-}
-
-/// Returns the session's principal, with the rights that it has now.
-fn caller_of(core: &Core<LocalHost>, spec: &SessionSpec) -> Caller {
-    let rules = core.rules.borrow().clone();
-    let Some((rules, principal)) = rules.zip(spec.principal.clone()) else {
-        return Caller::UNRESTRICTED;
-    };
-    let identity = rules.identify_with_claims(principal, spec.options.filter.claims.clone());
-    // Rights do not depend on the kind of credential.
-    Caller::restricted(identity, CredentialKind::ApiKey, rules.mode())
-}
-
-async fn spawn_change(
+pub(super) async fn spawn_change(
     core: &Arc<Core<LocalHost>>,
     session: SessionView,
     spec: SessionSpec,
@@ -286,50 +167,110 @@ async fn change(
     cause: Cause,
     deadline: Deadline,
 ) -> Result<(), SessionError> {
-    let added = spec
-        .topics
-        .iter()
-        .filter(|topic| !session.spec.topics.contains(topic));
-    let added: Vec<TopicName> = added.cloned().collect();
-    let identity = KafkaIdentity::shared(spec.kafka_user.clone());
-    let described = core
-        .host
-        .kafka
-        .describe_topics_with_ids(&added, &identity, deadline)
-        .await?;
-    let missing = added
-        .iter()
-        .filter(|topic| described.partition_count(topic).is_none());
-    let missing: Vec<TopicName> = missing.cloned().collect();
-    if !missing.is_empty() {
-        return Err(Error::TopicNotFound(missing).into());
-    }
-    // What the old selector selects is newer than the subscription, whoever has noticed it first.
-    let new_topics = match &session.spec.options.selector {
-        Some(selector) => matching(selector, added.iter())?,
-        None => Vec::new(),
-    };
+    let subscription = describe(&core, &session, spec, deadline).await?;
     if core.identity.remaining_lease().is_zero() {
         return Err(SessionError::NoQuorum);
     }
-    let _reconcile_pause = core.pause_reconcile(session.creation_stamp);
+    let topics = subscription.spec.topics.len();
+    if can_change_in_place(&session, &subscription.spec) {
+        let running = core.running_session(&session);
+        let running = running.ok_or(SessionError::NotOnThisNode)?;
+        let change = TopicChange {
+            replaces: session.spec.clone(),
+            subscription,
+            subscribe_at: match cause {
+                Cause::Client => Instant::now(),
+                Cause::Selector { subscribe_at } => subscribe_at,
+            },
+        };
+        running.change_topics(change, deadline).await?;
+    } else {
+        reopen(&core, &session, subscription, cause, deadline).await?;
+    }
+    tracing::info!(consumer_id = %session.id, topics, "the session has another subscription");
+    Ok(())
+}
+
+/// Asks Kafka about the topics that `spec` adds to the session.
+async fn describe(
+    core: &Core<LocalHost>,
+    session: &Session,
+    spec: SessionSpec,
+    deadline: Deadline,
+) -> Result<NewSubscription, Error> {
+    let current = session.spec.topic_set();
+    let added = spec.topics.iter().filter(|topic| !current.contains(topic));
+    let added: Vec<TopicName> = added.cloned().collect();
+    let identity = KafkaIdentity::shared(spec.kafka_user.clone());
+    let described = new_topics::describe(core, &spec, &added, &identity, deadline).await?;
+    let mut initial_partition_counts = BTreeMap::from_iter(described.known.partition_counts());
+    initial_partition_counts.extend(described.group_partition_counts);
+    Ok(NewSubscription {
+        spec,
+        added: described.known,
+        initial_partition_counts,
+    })
+}
+
+/// Returns whether the session's Kafka consumer can continue with this specification. With an eager
+/// strategy it would gain nothing, because each rebalance revokes all partitions.
+fn can_change_in_place(session: &Session, new: &SessionSpec) -> bool {
+    let old = &session.spec;
+    let mut with_old_topics = new.clone();
+    with_old_topics.topics.clone_from(&old.topics);
+    let options = &mut with_old_topics.options;
+    options.selector.clone_from(&old.options.selector);
+    options
+        .filter
+        .required
+        .clone_from(&old.options.filter.required);
+    options.filter.claims.clone_from(&old.options.filter.claims);
+    with_old_topics == *old
+        && session.mode == AssignmentMode::Subscribed
+        && old.assignment_strategy.is_cooperative()
+        && !old.topics.is_empty()
+        && !new.topics.is_empty()
+}
+
+/// Stops the session, and stores the subscription with its positions. The reconcile loop opens it again.
+async fn reopen(
+    core: &Arc<Core<LocalHost>>,
+    before: &Session,
+    subscription: NewSubscription,
+    cause: Cause,
+    deadline: Deadline,
+) -> Result<(), SessionError> {
+    let _reconcile_pause = core.pause_reconcile(before.creation_stamp);
     let running = core
-        .running_session(&session)
+        .running_session(before)
         .ok_or(SessionError::NotOnThisNode)?;
-    let mut handover = running
-        .hand_over(deadline.min(Deadline::after(STEP_TIMEOUT)))
-        .await?;
-    let session = match core.current_view(&session) {
-        Some(now) if cause == Cause::Client || now.mode == AssignmentMode::Subscribed => now,
-        _ => {
-            running.resume();
-            return Err(SessionError::NotOnThisNode);
-        }
+    let step_deadline = deadline.min(Deadline::after(STEP_TIMEOUT));
+    let mut handover = running.hand_over(step_deadline).await?;
+    // The session may have completed another change before it stopped.
+    let still_applies = |now: &SessionView| {
+        now.spec == before.spec
+            && (cause == Cause::Client || now.mode == AssignmentMode::Subscribed)
     };
-    if let Some(handover) = handover.as_mut().filter(|_| cause == Cause::Client) {
+    let Some(session) = core.current_view(before).filter(still_applies) else {
+        running.resume();
+        return Err(SessionError::HandoverInProgress);
+    };
+    if cause == Cause::Client
+        && let Some(handover) = &mut handover
+    {
         handover.idle_time = Duration::ZERO;
     }
-    if !running.leave(Deadline::after(STEP_TIMEOUT)).await {
+    let keeps_member = session.spec.topic_set() == subscription.spec.topic_set()
+        && session.spec.assignment_strategy == subscription.spec.assignment_strategy
+        // The embedded broker has no static members.
+        && !core.host.kafka.config.has_embedded_broker;
+    let step_deadline = Deadline::after(STEP_TIMEOUT);
+    let is_closed = if keeps_member {
+        running.close_keeping_member(step_deadline).await
+    } else {
+        running.leave(step_deadline).await
+    };
+    if !is_closed {
         let to_this_node = Move {
             epoch: session.epoch,
             assignment_revision: session.assignment_revision(),
@@ -341,35 +282,13 @@ async fn change(
         let _ = core.registry.propose(Command::Move { moves }).await;
         return Err(Error::Rebalancing.into());
     }
-    let mut initial = PartitionCounts::from(&session.initial_partition_counts);
-    initial.retain(|topic, _| spec.topics.contains(topic));
-    initial.extend(described.partition_counts());
-    // So they are read from their beginning.
-    initial.extend(new_topics.into_iter().map(|topic| (topic, 0)));
-    let mut known_topics = session.known_topics.clone();
-    known_topics.retain(&spec.topics);
-    known_topics.merge(described);
-    let topics = spec.topics.len();
-    let subscription = NewSubscription {
-        topics: spec.topics,
-        options: spec.options,
-        initial_partition_counts: initial,
-        known_topics,
+    let command = Command::Resubscribe {
+        claim: session.claim(),
+        subscription,
         handover,
     };
-    let claim = session.claim();
-    match core
-        .registry
-        .propose(Command::Resubscribe {
-            claim,
-            subscription,
-        })
-        .await
-    {
-        Ok(CommandOutcome::SessionChanged(_)) => {
-            tracing::info!(consumer_id = %session.id, topics, "the session has other topics");
-            Ok(())
-        }
+    match core.registry.propose(command).await {
+        Ok(CommandOutcome::SessionChanged(_)) => Ok(()),
         Ok(_) => Err(SessionError::NotOnThisNode),
         Err(sluice_raft::Error::NoQuorum) => Err(SessionError::NoQuorum),
         Err(sluice_raft::Error::UpgradeInProgress) => Err(SessionError::UpgradeInProgress),
@@ -377,26 +296,5 @@ async fn change(
             "the registry did not confirm the subscription in time".to_owned(),
         )
         .into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pattern_matches_whole_names() {
-        let pattern = compile_pattern(r"orders|eu\.\w+").unwrap();
-        for (name, is_match) in [
-            ("orders", true),
-            ("eu.a_1", true),
-            ("orders2", false),
-            ("x-eu.a", false),
-        ] {
-            assert_eq!(pattern.is_match(name.as_bytes()), is_match, "{name}");
-        }
-        for invalid in ["", "a)|(b", "(?=a)", "(a{100}){100}"] {
-            assert!(compile_pattern(invalid).is_err(), "{invalid}");
-        }
     }
 }

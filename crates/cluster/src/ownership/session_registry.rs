@@ -1,12 +1,16 @@
 //! Gives the sessions of this node access to the registry.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use sluice_actors::{ClaimStatus, SessionRegistry, SessionRegistryError};
 use sluice_kafka::SessionMetadata;
 use sluice_raft::{Command, CommandOutcome, RegistryHandle, Session, SessionView};
-use sluice_types::{Claim, KnownTopics, PartitionMap, Partitions, SeekSeq, StartOverride};
+use sluice_types::{
+    Claim, GroupId, KnownTopics, NewSubscription, PartitionMap, Partitions, SeekSeq, StartOverride,
+    Timestamp,
+};
 
 use crate::identity::NodeIdentity;
 
@@ -127,6 +131,38 @@ impl SessionRegistry for ClusterSessionRegistry {
         .await
         .map(drop)
     }
+
+    async fn record_subscription(
+        &self,
+        claim: &Claim,
+        seq: SeekSeq,
+        subscription: NewSubscription,
+    ) -> Result<(), SessionRegistryError> {
+        let change = Command::ChangeTopics {
+            claim: claim.clone(),
+            seq,
+            subscription,
+        };
+        self.propose(change).await.map(drop)
+    }
+
+    fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
+        self.registry.response_limit(group, now)
+    }
+
+    async fn record_response_limit(
+        &self,
+        claim: &Claim,
+        max_records: Option<NonZeroU32>,
+        now: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        let limit = Command::LimitResponses {
+            claim: claim.clone(),
+            max_records,
+            at: now,
+        };
+        self.propose(limit).await.map(drop)
+    }
 }
 
 /// Returns whether the session has a handover from its previous owner that this claim has not used
@@ -163,7 +199,7 @@ pub(super) fn session_metadata(session: &Session) -> SessionMetadata {
 #[cfg(test)]
 mod tests {
     use sluice_raft::{Move, NewSession};
-    use sluice_types::{CreationStamp, Handover, Incarnation, NodeId, SystemClock, Timestamp};
+    use sluice_types::{CreationStamp, Handover, Incarnation, NodeId, SystemClock};
 
     use super::*;
     use crate::membership::NodeInfo;
@@ -193,6 +229,7 @@ mod tests {
             creation_stamp: CreationStamp::random(),
             spec: spec(&["orders"]),
             session_limit: None,
+            group_partition_counts: Default::default(),
             owner: owner.clone(),
             created_at: Timestamp::from_millis(0),
             known_topics: KnownTopics::with_partition_counts(

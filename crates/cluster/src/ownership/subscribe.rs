@@ -9,7 +9,7 @@ use sluice_access_rules::SessionAccessError;
 use sluice_actors::{ReadySession, ResumeFrom, SessionError};
 use sluice_raft::{Command, CommandOutcome, NewSession, SessionView};
 use sluice_runtime::{Admission, Deadline};
-use sluice_types::{Claim, ConsumerId, CreationStamp, KnownTopics, SessionSpec, TopicName};
+use sluice_types::{Claim, ConsumerId, CreationStamp, SessionSpec};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::Span;
@@ -19,6 +19,7 @@ use super::deletion::RejoinToLeave;
 use super::error::NotHere;
 use super::host::{RunningSession, SessionHost};
 use super::locate::{LocalSession, locate, wait_for_move};
+use super::new_topics::{self, DescribedTopics};
 use super::placement::Turn;
 use super::routed_request::RequestWatch;
 use super::supervisor::BACKOFF;
@@ -81,7 +82,7 @@ enum SubscribeStep {
     /// The session exists and is ready.
     Joined(Box<SubscribeResult>),
     /// The id is free. Contains the topics of the new session, and the capacity for it.
-    IdFree(KnownTopics, Admission),
+    IdFree(DescribedTopics, Admission),
     /// Something has changed. Look up the session again.
     Retry,
 }
@@ -121,11 +122,11 @@ pub(super) enum CreateOutcome<H: SessionHost> {
 
 impl<H: SessionHost> SubscribeCall<H> {
     async fn run(self, pending: PendingSubscribe<H>) -> Result<SubscribeResult, NotHere> {
-        let mut known_topics = None;
+        let mut described = None;
         let mut found = self.core.registry.lookup(&self.id);
         loop {
             let step = tokio::select! {
-                step = self.step(found, &mut known_topics) => step?,
+                step = self.step(found, &mut described) => step?,
                 () = pending.wait_for_cancel() => return Err(Error::OwnerUnavailable.into()),
             };
             found = match step {
@@ -155,7 +156,7 @@ impl<H: SessionHost> SubscribeCall<H> {
     async fn step(
         &self,
         found: Option<SessionView>,
-        known_topics: &mut Option<KnownTopics>,
+        described: &mut Option<DescribedTopics>,
     ) -> Result<SubscribeStep, NotHere> {
         match found {
             Some(session) if session.is_deleting() => {
@@ -178,14 +179,12 @@ impl<H: SessionHost> SubscribeCall<H> {
                     return Ok(SubscribeStep::Retry);
                 }
                 self.check_placement()?;
-                let known_topics = match known_topics {
-                    Some(known_topics) => known_topics,
-                    None => known_topics.insert(self.describe_topics().await?),
+                let described = match described {
+                    Some(described) => described,
+                    None => described.insert(self.describe_topics().await?),
                 };
-                Ok(SubscribeStep::IdFree(
-                    known_topics.clone(),
-                    self.admit(known_topics.total_partitions()).await?,
-                ))
+                let admission = self.admit(described.known.total_partitions()).await?;
+                Ok(SubscribeStep::IdFree(described.clone(), admission))
             }
         }
     }
@@ -282,32 +281,23 @@ impl<H: SessionHost> SubscribeCall<H> {
         .await
     }
 
-    async fn describe_topics(&self) -> Result<KnownTopics, Error> {
+    async fn describe_topics(&self) -> Result<DescribedTopics, Error> {
         // The queue would overwrite the group's offsets.
         let group = &self.spec.group_id;
         if self.core.registry.queue_of_group(group).is_some() {
             return Err(sluice_kafka::Error::InconsistentProtocol.into());
         }
-        let topics = &self.spec.topics;
-        let host = &self.core.host;
+        let spec = &self.spec;
         let identity = self.request.caller().kafka_identity();
-        let describing = host.describe_topics_with_ids(topics, &identity, self.deadline);
-        let known_topics = describing.await?;
+        let describing =
+            new_topics::describe(&self.core, spec, &spec.topics, &identity, self.deadline);
+        let described = describing.await?;
         // The request may have waited for a thread beyond its deadline. A session that is created
         // that late would only join its group, and be deleted again.
         if self.deadline.remaining().is_zero() {
             return Err(sluice_kafka::Error::KafkaTimeout.into());
         }
-        let missing: Vec<TopicName> = topics
-            .iter()
-            .filter(|topic| known_topics.partition_count(topic).is_none())
-            .cloned()
-            .collect();
-        if missing.is_empty() {
-            Ok(known_topics)
-        } else {
-            Err(sluice_kafka::Error::TopicNotFound(missing).into())
-        }
+        Ok(described)
     }
 
     /// Opens the session that was just created. If it cannot be returned to the client, it is
@@ -374,10 +364,7 @@ impl<H: SessionHost> SubscribeCall<H> {
     }
 
     /// Creates a session in the registry, unless the id already has one.
-    pub(super) async fn create(
-        &self,
-        known_topics: KnownTopics,
-    ) -> Result<CreateOutcome<H>, Error> {
+    pub(super) async fn create(&self, topics: DescribedTopics) -> Result<CreateOutcome<H>, Error> {
         let creation_stamp = CreationStamp::random();
         // Reconciliation is paused before the session exists, because this subscribe opens it.
         let reconcile_pause = self.core.pause_reconcile(creation_stamp);
@@ -389,7 +376,8 @@ impl<H: SessionHost> SubscribeCall<H> {
             session_limit,
             owner: self.core.identity.node(),
             created_at: self.core.clock.now(),
-            known_topics,
+            known_topics: topics.known,
+            group_partition_counts: topics.group_partition_counts,
         });
         let mut unknown_outcomes = 0;
         loop {

@@ -103,6 +103,15 @@ impl SessionHost for Host {
         Ok(KnownTopics::with_partition_counts(&counts))
     }
 
+    async fn committed_topics(
+        &self,
+        _: &sluice_types::GroupId,
+        _: &KafkaIdentity,
+        _: Deadline,
+    ) -> Result<std::collections::BTreeSet<TopicName>, Error> {
+        Ok(Default::default())
+    }
+
     async fn is_kafka_reachable(&self) -> bool {
         !network().without_kafka.contains(&self.node)
     }

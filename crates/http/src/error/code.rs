@@ -218,7 +218,7 @@ codes! {
             action: "Subscribe again. Reading resumes at the committed offsets.",
         }
         ConsumerExists = "consumer_exists", 409, "The consumer id is taken", Client, Refused {
-            cause: "A session with this `consumer_id` has other topics or options, or belongs to another principal.",
+            cause: "A session with this `consumer_id` belongs to another group or principal.",
             action: "Delete that session if it is yours, or choose another id.",
         }
         Superseded = "superseded", 409, "A newer request took over", Client, No {

@@ -227,7 +227,7 @@ impl From<SessionError> for Problem {
                 "topic_pattern",
                 format!(
                     "must match at most {} topics, not {count}",
-                    sluice_types::TopicSelector::MAX_TOPICS
+                    sluice_types::SessionSpec::MAX_TOPICS
                 ),
             ),
             SessionError::FiltersTooLarge { bytes, limit } => invalid_field(

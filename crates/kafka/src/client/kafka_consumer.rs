@@ -481,8 +481,12 @@ impl KafkaConsumer {
         // The following calls reset this state.
         let is_lost = self.is_member_lost();
         if is_cooperative {
+            // librdkafka refuses the whole list if the member has not accepted one of the partitions.
+            let accepted = ffi::read_list(&self.consumer().assignment()?).into_iter();
+            let accepted = accepted.map(|listed| listed.at);
+            let revoked = accepted.filter(|at| partitions.contains(at)).collect();
             self.consumer()
-                .incremental_unassign(&partition_list(partitions))?
+                .incremental_unassign(&partition_list(&revoked))?
         } else {
             self.consumer().unassign()?
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{Offset, Offsets, PartitionMap, Partitions, TopicPartition};
+use sluice_types::{Offset, Offsets, PartitionMap, Partitions, SeekSeq, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::commits::CommitResult;
@@ -95,6 +95,45 @@ impl<U> GroupMember<U> {
         true
     }
 
+    /// Returns those of the group's newly assigned partitions that the member must read. The group's
+    /// leader may assign a topic by mistake, and a static member that is replaced passes its partitions
+    /// on, whatever the topics of its successor are.
+    pub fn keep_subscribed(&mut self, assigned: &Partitions) -> Partitions {
+        let mut subscribed = Partitions::new();
+        for partition in assigned.iter() {
+            if self.state.is_subscribed_to(&partition.topic) {
+                subscribed.insert(partition);
+            } else {
+                self.unsubscribed.insert(partition);
+            }
+        }
+        subscribed
+    }
+
+    /// Returns the partitions that the group has assigned without a subscription to their topics.
+    pub fn unsubscribed(&self) -> &Partitions {
+        &self.unsubscribed
+    }
+
+    /// Continues with these topics, whose numbers are in the metadata. Reading of other topics stops at
+    /// once. The caller must subscribe the Kafka consumer, so that the group rebalances.
+    pub fn change_topics(&mut self, topics: &[TopicName], seq: SeekSeq) {
+        self.metadata.seek_seq = seq;
+        self.state.apply_seek(&Offsets::new(), seq);
+        let numbers = self.metadata.known_topics.numbers(topics);
+        let is_kept = |at: &TopicPartition| numbers.contains_key(&at.topic);
+        self.metadata.start_overrides.retain(|at, _| is_kept(at));
+        let removed = self
+            .state
+            .partitions_where(|it| !is_kept(&it.topic_partition));
+        // If they stayed paused, they would not be fetched after a later assignment.
+        self.resume(&self.state.paused_among(&removed));
+        self.state.revoke(&removed, self.state.last_generation());
+        self.state.set_topics(numbers);
+        self.fetch_buffer.discard(&removed);
+        self.unsubscribed.extend(removed.iter());
+    }
+
     /// Notes that Kafka refuses what the member needs to find the starts of an assignment. `assign`
     /// is tried again, because an operator may correct the access rights.
     pub fn retry_assignment(&mut self, assign: U, refusal: Error) {
@@ -144,6 +183,7 @@ impl<U> GroupMember<U> {
         match connection.consumer.unassign(partitions) {
             Ok(true) => {
                 self.state.revoke_all();
+                self.unsubscribed = Partitions::new();
                 self.fetch_buffer.clear();
                 self.status = AssignmentStatus::Joining;
             }
@@ -156,6 +196,7 @@ impl<U> GroupMember<U> {
                 self.state
                     .revoke(partitions, connection.consumer.generation());
                 self.fetch_buffer.discard(partitions);
+                self.unsubscribed.take(partitions);
             }
             Err(error) => {
                 tracing::warn!(parent: &self.span, %error, "cannot unassign the partitions")

@@ -4,11 +4,11 @@
 //! ```text
 //! cursor = version | crc32 of the consumer id | creation stamp | flags | seek_seq | generation
 //!          | positions | [ starts | previous_ends ] | crc32 of all before
-//! list   = { count | topic index | { partition | offset }* }* | 0
+//! list   = { count | topic number | { partition | offset }* }* | 0
 //! ```
 //! `positions` and the two fields of the [`ResponseStart`] are lists. A flag says whether the cursor
-//! has these two. The numbers after the flags are LEB128. A topic index is a place in the sorted
-//! list of the session's topics. The text is base64url. The checksums detect damage, not forgery: a
+//! has these two. The numbers after the flags are LEB128. A topic keeps its number as long as
+//! the session reads it. The text is base64url. The checksums detect damage, not forgery: a
 //! forged cursor allows nothing that a seek does not allow.
 
 use base64::Engine;
@@ -24,7 +24,7 @@ const RESPONSE_START_FLAG: u8 = 2;
 const UNCONFIRMED_FLAG: u8 = 4;
 const CRC_LEN: usize = 4;
 
-/// A cursor's position in one partition. `topic` is the topic's index in the cursor's format.
+/// A cursor's position in one partition. `topic` is the topic's number in the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CursorPosition {
     pub topic: u32,
@@ -199,7 +199,7 @@ fn get_list(rest: &mut &[u8]) -> Option<Vec<CursorPosition>> {
 fn put_topic(bytes: &mut Vec<u8>, positions: &[CursorPosition], limit: usize) {
     let mut encoded = Vec::new();
     let mut count = 0;
-    // The topic index and the count take at most ten bytes.
+    // The topic number and the count take at most ten bytes.
     let max_len = limit.saturating_sub(bytes.len() + 10);
     for position in positions {
         let before = encoded.len();

@@ -60,6 +60,9 @@ pub struct GroupMember<U> {
     pub connection: Option<Arc<GroupConnection>>,
     pub status: AssignmentStatus,
     pub state: SubscriptionState,
+    /// Partitions that the group has assigned, but that are not read: the member has no subscription to
+    /// their topics.
+    pub(super) unsubscribed: Partitions,
     pub fetch_buffer: FetchBuffer,
     pub ops: MemberOpQueue<U>,
     /// The error from Kafka that keeps the member from joining its group or from reading.
@@ -93,8 +96,11 @@ impl<U> GroupMember<U> {
         node_kafka: Option<Arc<Kafka>>,
         span: tracing::Span,
     ) -> Self {
+        let mut state = SubscriptionState::new(settings.creation_stamp, topics, metadata.seek_seq);
+        state.set_topics(metadata.known_topics.numbers(topics));
         Self {
-            state: SubscriptionState::new(settings.creation_stamp, topics, metadata.seek_seq),
+            state,
+            unsubscribed: Partitions::new(),
             settings,
             metadata,
             connection: None,
@@ -265,6 +271,7 @@ impl<U> GroupMember<U> {
         self.connection = Some(connection);
         self.fetch_buffer.clear();
         self.ops.clear();
+        self.unsubscribed = Partitions::new();
         self.state.revoke_all();
         self.is_reposition_running = false;
         self.status = AssignmentStatus::Joining;

@@ -151,7 +151,7 @@ pub struct SessionMetadata {
     pub start_overrides: PartitionMap<StartOverride>,
     /// How the session gets its partitions.
     pub mode: AssignmentMode,
-    /// How many partitions each topic had when the session was created. Partitions that were added
+    /// How many partitions each topic had when the group began to read. Partitions that were added
     /// later are read from their beginning.
     pub initial_partition_counts: BTreeMap<TopicName, i32>,
     /// The partition counts and the ids that the topics were seen to have.

@@ -162,9 +162,9 @@ fn check_spec(spec: &SessionSpec) -> Result<(), String> {
     let distinct = spec.topic_set();
     let is_allowed = spec.options.selector.is_some()
         || spec.options.rest_instance.is_some()
-        || (1..=100).contains(&distinct.len());
+        || (1..=SessionSpec::MAX_TOPICS).contains(&distinct.len());
     if distinct.len() != spec.topics.len() || !is_allowed {
-        return Err("spec.topics must be 1 to 100 different topics".to_owned());
+        return Err("spec.topics must be 1 to 1,000 different topics".to_owned());
     }
     if !(1_000..=3_600_000).contains(&spec.session_timeout.as_millis()) {
         return Err("spec.session_timeout_ms must be from 1000 to 3600000".to_owned());

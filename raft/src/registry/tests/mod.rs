@@ -25,7 +25,7 @@ use sluice_types::{
 use super::*;
 use crate::{Move, NewSession, NodeRegistration, QueueRevision, RaftId};
 
-fn spec() -> SessionSpec {
+pub(crate) fn spec() -> SessionSpec {
     SessionSpec {
         principal: None,
         kafka_user: None,
@@ -168,6 +168,7 @@ fn create_at(name: &str, creation_stamp: u64, seconds: i64) -> Command {
         owner: node("a"),
         created_at: time(seconds),
         known_topics: known_orders(3),
+        group_partition_counts: Default::default(),
     })
 }
 

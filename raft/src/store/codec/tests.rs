@@ -158,18 +158,30 @@ fn commands() -> Vec<Command> {
         remove_queue("q", revision.next().next()),
         Command::Resubscribe {
             claim: claim("c", 2),
-            subscription: crate::NewSubscription {
-                topics: vec!["orders".parse().unwrap()],
-                options: sluice_types::SessionOptions {
-                    selector: Some(TopicSelector::Pattern("o.*".to_owned())),
-                    ..Default::default()
-                },
-                initial_partition_counts: BTreeMap::from([("orders".parse().unwrap(), 0)]),
-                known_topics: known_orders(12),
-                handover: Some(handover()),
-            },
+            subscription: subscription(),
+            handover: Some(handover()),
+        },
+        Command::ChangeTopics {
+            claim: claim("c", 2),
+            seq: sluice_types::SeekSeq::from_number(3),
+            subscription: subscription(),
+        },
+        Command::LimitResponses {
+            claim: claim("c", 2),
+            max_records: Some(std::num::NonZeroU32::MIN),
+            at: sluice_types::Timestamp::from_millis(1_000),
         },
     ]
+}
+
+fn subscription() -> sluice_types::NewSubscription {
+    let mut spec = crate::registry::tests::spec();
+    spec.options.selector = Some(TopicSelector::Pattern("o.*".to_owned()));
+    sluice_types::NewSubscription {
+        spec,
+        added: known_orders(12),
+        initial_partition_counts: BTreeMap::from([("orders".parse().unwrap(), 0)]),
+    }
 }
 
 /// Returns the name of the recorded bytes. A variant that is missing here is missing in
@@ -194,6 +206,8 @@ fn golden_name(command: &Command) -> &'static str {
         Command::Recover { .. } => "recover",
         Command::PutQueue { .. } => "put-queue",
         Command::Resubscribe { .. } => "resubscribe",
+        Command::ChangeTopics { .. } => "change-topics",
+        Command::LimitResponses { .. } => "limit-responses",
         Command::MoveQueue { .. } => "move-queue",
         Command::DeleteQueue { .. } => "delete-queue",
         Command::RemoveQueue { .. } => "remove-queue",

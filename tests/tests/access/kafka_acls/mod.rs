@@ -324,3 +324,42 @@ async fn a_node_whose_login_is_refused_is_excluded() {
     cluster.node(2).wait_for_log("Authentication failed").await;
     cluster.wait_until_ready(0).await;
 }
+
+#[tokio::test]
+async fn a_pattern_leaves_out_a_topic_that_may_only_be_written_and_an_alert_names_it() {
+    let fixture = AclFixture::new().await;
+    fixture.allow_topic(&TOPIC_OPERATIONS).await;
+    fixture.allow_group().await;
+    let kafka = fixture.kafka;
+    let write_only = format!("{}.audit", fixture.topic);
+    kafka.create_topic(&write_only, 1).await.unwrap();
+    let resource = Resource::Topic(&write_only);
+    kafka
+        .allow("alice", &[AclOperation::Write], resource)
+        .await
+        .unwrap();
+    let node = node_builder(kafka, PASSWORD).start().await;
+    let client = node.client();
+    let body = json!({"group_id": fixture.group, "topic_pattern": format!("{}.*", fixture.topic),
+                      "consumer_id": "pattern", "auto_offset_reset": "earliest"});
+    assert_eq!(
+        client.subscribe(body).await.expect(200)["topics"],
+        json!([fixture.topic])
+    );
+    let mut records = 0;
+    eventually(DEADLINE, "an alert names the topic", async || {
+        let polled = client.consume("pattern", json!({"timeout_ms": 500})).await;
+        records += polled.expect(200).records().len();
+        let listed = node
+            .admin()
+            .call(Method::GET, "/api/alerts", ())
+            .await
+            .expect(200);
+        listed["alerts"].as_array().unwrap().iter().any(|alert| {
+            alert["kind"] == "topics_left_out"
+                && alert["detail"].as_str().unwrap().contains(&write_only)
+        })
+    })
+    .await;
+    assert_eq!(records, 10);
+}

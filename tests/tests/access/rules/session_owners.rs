@@ -38,8 +38,9 @@ async fn an_id_that_another_principal_uses_is_taken_and_nothing_more_is_said() {
 
     let of_another = twin.subscribe(&body).await;
     let of_another = of_another.expect_problem(409, "consumer_exists");
-    body["auto_offset_reset"] = json!("latest");
-    let own = billing.subscribe(&body).await;
+    let mut in_other_group = billing_session(&topic);
+    in_other_group["consumer_id"] = json!(id);
+    let own = billing.subscribe(&in_other_group).await;
     let own = own.expect_problem(409, "consumer_exists");
     assert_eq!(of_another.text, own.text);
     assert_eq!(

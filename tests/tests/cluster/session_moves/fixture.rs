@@ -1,5 +1,6 @@
 //! Creates a mock registry with one session, and nodes that can run this session.
 
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use sluice_kafka::{Config, Kafka, NoKafkaUsers, SessionMetadata};
 use sluice_runtime::{Deadline, ResponseBudget};
 use sluice_tests::{TestKafka, eventually, unique};
 use sluice_types::{
-    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, Handover,
-    IsolationLevel, KafkaIdentity, KnownTopics, Offset, OffsetReset, Offsets, Partition,
-    PartitionMap, Partitions, RecordRef, SeekSeq, SessionSpec, StartOverride, SystemClock,
-    Timestamp, TopicName, TopicPartition,
+    AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, GroupId,
+    Handover, IsolationLevel, KafkaIdentity, KnownTopics, NewSubscription, Offset, OffsetReset,
+    Offsets, Partition, PartitionMap, Partitions, RecordRef, SeekSeq, SessionSpec, StartOverride,
+    SystemClock, Timestamp, TopicName, TopicPartition,
 };
 use tokio::sync::mpsc;
 
@@ -106,6 +107,28 @@ impl SessionRegistry for InMemoryRegistry {
         record.start_overrides = points;
         record.pending_handover = None;
         Ok(())
+    }
+
+    async fn record_subscription(
+        &self,
+        _: &Claim,
+        _: SeekSeq,
+        _: NewSubscription,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
+    }
+
+    fn response_limit(&self, _: &GroupId, _: Timestamp) -> Option<NonZeroU32> {
+        None
+    }
+
+    async fn record_response_limit(
+        &self,
+        _: &Claim,
+        _: Option<NonZeroU32>,
+        _: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
     }
 }
 

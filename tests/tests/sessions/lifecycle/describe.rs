@@ -196,7 +196,7 @@ async fn a_repeated_subscribe_finds_the_running_session() {
     assert_eq!(assigned_partitions(&again, &names.topic).len(), 2);
     assert_eq!(names.member_count().await, 1);
     let mut other = names.spec();
-    other["session_timeout_ms"] = json!(31_000);
+    other["group_id"] = json!("another-group");
     let refused = client.subscribe(other).await;
     refused.expect_problem(409, "consumer_exists");
     client.delete(&names.id).await.expect(204);

@@ -22,7 +22,7 @@ use std::time::Duration;
 use sluice_actors::EndReason;
 use sluice_raft::Session;
 use sluice_runtime::Backoff;
-use sluice_types::{Claim, ConsumerId, CreationStamp, Epoch};
+use sluice_types::{Claim, ConsumerId, CreationStamp, Epoch, SeekSeq};
 use tokio::time::Instant;
 
 /// The delays between the attempts to create, open or delete a session.
@@ -85,8 +85,29 @@ struct Child {
     active_requests: usize,
     /// The end of the last request.
     last_request_at: Instant,
-    /// The access rules, the epoch and the manual assignment for which the session's rights were checked.
-    checked_rights: Option<(u64, Epoch, u32)>,
+    checked_rights: Option<RightsCheck>,
+}
+
+/// The access rules and the state of a session for which its rights were checked. If any of this
+/// changes, it may need other rights.
+#[derive(Debug, PartialEq)]
+struct RightsCheck {
+    rules: u64,
+    epoch: Epoch,
+    assignment_revision: u32,
+    /// It also counts the changes of topics.
+    seek_seq: SeekSeq,
+}
+
+impl RightsCheck {
+    fn of(session: &Session, rules: u64) -> Self {
+        Self {
+            rules,
+            epoch: session.epoch,
+            assignment_revision: session.assignment_revision(),
+            seek_seq: session.seek_seq,
+        }
+    }
 }
 
 /// The next step for a session that should run on this node, but does not.
@@ -296,13 +317,13 @@ impl Supervisor {
     pub(super) fn needs_rights_check(&self, session: &Session, rules: u64) -> bool {
         let child = self.children.get(&session.id);
         let child = child.filter(|child| child.creation_stamp == session.creation_stamp);
-        let check = Some((rules, session.epoch, session.assignment_revision()));
+        let check = Some(RightsCheck::of(session, rules));
         child.is_none_or(|child| child.checked_rights != check)
     }
 
     /// Records that the rights of the session were checked.
     pub(super) fn mark_rights_checked(&mut self, session: &Session, rules: u64, now: Instant) {
-        let check = Some((rules, session.epoch, session.assignment_revision()));
+        let check = Some(RightsCheck::of(session, rules));
         self.child(session, now).checked_rights = check;
     }
 

@@ -37,6 +37,7 @@ fn session() -> SessionView {
         creation_stamp: CreationStamp::from_number(1),
         spec: spec(&["orders"]),
         session_limit: None,
+        group_partition_counts: Default::default(),
         owner,
         created_at,
         known_topics: Default::default(),

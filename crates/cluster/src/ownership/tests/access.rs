@@ -149,6 +149,7 @@ async fn rights_are_checked_before_a_session_is_opened() {
             ..spec(&["orders"])
         },
         session_limit: None,
+        group_partition_counts: Default::default(),
         owner: node.id.clone(),
         created_at: Timestamp::from_millis(0),
         known_topics: Default::default(),

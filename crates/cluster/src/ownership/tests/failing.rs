@@ -153,6 +153,7 @@ async fn what_the_registry_gives_to_this_node_is_opened_under_its_epoch() {
         creation_stamp: CreationStamp::random(),
         spec: spec(&["orders"]),
         session_limit: None,
+        group_partition_counts: Default::default(),
         owner: node.id.clone(),
         created_at: FixedClock.now(),
         known_topics: Default::default(),

@@ -196,6 +196,15 @@ impl SessionHost for FakeHost {
         Ok(KnownTopics::with_partition_counts(&known))
     }
 
+    async fn committed_topics(
+        &self,
+        _: &sluice_types::GroupId,
+        _: &KafkaIdentity,
+        _: Deadline,
+    ) -> Result<std::collections::BTreeSet<TopicName>, Error> {
+        Ok(Default::default())
+    }
+
     async fn is_kafka_reachable(&self) -> bool {
         self.state().behavior.reaches_kafka
     }

@@ -1,4 +1,4 @@
-//! Asks Kafka for the ids of topics, and one broker for their leaders and the other brokers.
+//! Asks Kafka for the ids of topics and the right to read them, and one broker for their leaders and the other brokers.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
@@ -24,7 +24,7 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     wait: Duration,
 ) -> Result<Vec<(String, Option<TopicId>)>, RDKafkaErrorCode> {
     // SAFETY: a description has a name and an id.
-    describe(client, topics, None, wait, |topic| unsafe {
+    describe(client, topics, Describe::Anywhere, wait, |topic| unsafe {
         let id = sys::rd_kafka_TopicDescription_topic_id(topic);
         let high = sys::rd_kafka_Uuid_most_significant_bits(id);
         let low = sys::rd_kafka_Uuid_least_significant_bits(id);
@@ -32,6 +32,44 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
         let name = copy_text(sys::rd_kafka_TopicDescription_name(topic));
         (name, TopicId::new(high << 64 | low))
     })
+}
+
+/// *Blocking.* Returns those of these different topics that Kafka's ACLs let the client describe, but
+/// not read (KIP-430). A broker that reports no operations at all is taken to allow reading.
+///
+/// # Errors
+/// No broker responded in time.
+pub(crate) fn unreadable_topics<C: rdkafka::ClientContext>(
+    client: &rdkafka::client::Client<C>,
+    topics: &[TopicName],
+    wait: Duration,
+) -> Result<Vec<TopicName>, RDKafkaErrorCode> {
+    use sys::rd_kafka_AclOperation_t::{RD_KAFKA_ACL_OPERATION_ALL, RD_KAFKA_ACL_OPERATION_READ};
+    // SAFETY: a description has a name, and either null or as many operations as it says.
+    let if_unreadable = |topic| unsafe {
+        let mut count = 0;
+        let operations = sys::rd_kafka_TopicDescription_authorized_operations(topic, &mut count);
+        if operations.is_null() || count == 0 {
+            return None;
+        }
+        let operations = std::slice::from_raw_parts(operations, count);
+        let can_read = operations.contains(&RD_KAFKA_ACL_OPERATION_READ)
+            || operations.contains(&RD_KAFKA_ACL_OPERATION_ALL);
+        if can_read {
+            return None;
+        }
+        let name = copy_text(sys::rd_kafka_TopicDescription_name(topic));
+        name.parse::<TopicName>().ok()
+    };
+    let names: Result<Vec<_>, _> = topics.iter().map(|it| c_string(it.as_str())).collect();
+    let found = describe(
+        client,
+        &names?,
+        Describe::WithOperations,
+        wait,
+        if_unreadable,
+    )?;
+    Ok(found.into_iter().flatten().collect())
 }
 
 /// *Blocking.* Asks one broker for the leader of each partition of these different topics.
@@ -61,7 +99,7 @@ pub(crate) fn leaders_known_to<C: rdkafka::ClientContext>(
         Vec::from_iter(leaders)
     };
     let names: Result<Vec<_>, _> = topics.iter().map(|topic| c_string(topic)).collect();
-    let by_topic = describe(client, &names?, Some(broker), wait, leaders)?;
+    let by_topic = describe(client, &names?, Describe::AtBroker(broker), wait, leaders)?;
     Ok(by_topic.into_iter().flatten().collect())
 }
 
@@ -98,11 +136,20 @@ pub(crate) fn brokers_known_to<C: rdkafka::ClientContext>(
     }
 }
 
-/// Asks this broker or any, and passes the valid description of each topic that exists to `copy`.
+/// How topics are described.
+#[derive(Clone, Copy)]
+enum Describe {
+    Anywhere,
+    AtBroker(i32),
+    /// By any broker, with the operations that its ACLs allow the client.
+    WithOperations,
+}
+
+/// Asks Kafka, and passes the valid description of each topic that exists to `copy`.
 fn describe<C: rdkafka::ClientContext, T>(
     client: &rdkafka::client::Client<C>,
     topics: &[CString],
-    broker: Option<i32>,
+    how: Describe,
     wait: Duration,
     copy: impl Fn(*const sys::rd_kafka_TopicDescription_t) -> T,
 ) -> Result<Vec<T>, RDKafkaErrorCode> {
@@ -114,8 +161,15 @@ fn describe<C: rdkafka::ClientContext, T>(
     unsafe {
         let asked = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
         let send = |options: *mut _, queue| {
-            if let Some(broker) = broker {
-                sys::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
+            match how {
+                Describe::Anywhere => {}
+                Describe::AtBroker(broker) => {
+                    sys::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
+                }
+                // The call fails only for options of another request.
+                Describe::WithOperations => {
+                    sys::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+                }
             }
             sys::rd_kafka_DescribeTopics(client.native_ptr(), asked, options, queue);
         };

@@ -62,13 +62,34 @@ impl SubscriptionState {
     /// Returns the partition to which a position of a cursor belongs.
     pub(super) fn partition_at(&self, position: &CursorPosition) -> Option<TopicPartition> {
         Some(TopicPartition {
-            topic: self.topics.get(position.topic as usize)?.clone(),
+            topic: self.topics.name_of(position.topic)?.clone(),
             partition: position.partition,
         })
     }
 
+    /// Returns whether the cursor is of this session in its current mode, under any owner.
+    fn has_issued(&self, cursor: &Cursor) -> bool {
+        cursor.creation_stamp == self.creation_stamp && cursor.is_manual == self.is_manual
+    }
+
+    /// Returns the partitions of the cursor that the group has taken away since, even if it has
+    /// assigned them again.
+    pub fn lost_partitions(&self, cursor: &Cursor) -> Partitions {
+        // Each manual assignment numbers its topics anew.
+        if !self.has_issued(cursor) || self.is_manual {
+            return Partitions::new();
+        }
+        let is_lost = |at: &TopicPartition| {
+            self.partition_state(at)
+                .is_none_or(|partition| partition.since_generation > cursor.generation)
+        };
+        let positions = cursor.positions.iter();
+        let partitions = positions.filter_map(|position| self.partition_at(position));
+        partitions.filter(is_lost).collect()
+    }
+
     pub fn valid_positions(&self, cursor: &Cursor) -> Offsets {
-        if cursor.creation_stamp != self.creation_stamp || cursor.is_manual != self.is_manual {
+        if !self.has_issued(cursor) {
             return Offsets::new();
         }
         cursor
@@ -138,7 +159,7 @@ impl SubscriptionState {
     ) -> Option<CursorPosition> {
         let TopicPartition { topic, partition } = &partition.topic_partition;
         Some(CursorPosition {
-            topic: u32::try_from(self.topics.binary_search(topic).ok()?).ok()?,
+            topic: self.topics.number_of(topic)?,
             partition: *partition,
             offset,
         })

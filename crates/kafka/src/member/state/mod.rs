@@ -9,9 +9,10 @@
 mod cursors;
 mod partition_state;
 mod responses;
+mod topic_numbers;
 mod transaction_input;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use partition_state::ResponseRecords;
@@ -20,6 +21,8 @@ use sluice_types::{
     CreationStamp, Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
     StartOverride, TopicName, TopicPartition,
 };
+
+use topic_numbers::TopicNumbers;
 
 pub(crate) use partition_state::{OutOfRange, PartitionState};
 pub(crate) use transaction_input::Decision;
@@ -35,8 +38,7 @@ pub struct SubscriptionState {
     /// Whether there is an assignment, with or without partitions, that was not revoked as a whole.
     is_assigned: bool,
     seek_seq: SeekSeq,
-    /// Sorted. Cursors refer to a topic by its index in this list.
-    topics: Vec<TopicName>,
+    topics: TopicNumbers,
     /// Sorted by topic and partition.
     partition_states: Vec<PartitionState>,
     last_index: usize,
@@ -57,14 +59,13 @@ impl SubscriptionState {
         topics: impl IntoIterator<Item = &'a TopicName>,
         seek_seq: SeekSeq,
     ) -> Self {
-        let sorted: BTreeSet<_> = topics.into_iter().cloned().collect();
         Self {
             creation_stamp,
             is_manual: false,
             generation: 0,
             is_assigned: false,
             seek_seq,
-            topics: sorted.into_iter().collect(),
+            topics: TopicNumbers::in_order(topics),
             partition_states: Vec::new(),
             last_index: 0,
             last_response_number: 0,
@@ -79,6 +80,16 @@ impl SubscriptionState {
     /// has not delivered. Must precede the first assignment.
     pub fn note_earlier_owner(&mut self) {
         self.may_have_delivered = true;
+    }
+
+    /// Sets the topics that the session is subscribed to, with their numbers in cursors. Partitions of
+    /// other topics must be revoked before the next response.
+    pub(crate) fn set_topics(&mut self, numbers: BTreeMap<TopicName, u32>) {
+        self.topics = TopicNumbers::new(numbers);
+    }
+
+    pub(crate) fn is_subscribed_to(&self, topic: &TopicName) -> bool {
+        self.topics.number_of(topic).is_some()
     }
 
     /// Returns whether the partitions are assigned manually.
@@ -291,7 +302,7 @@ impl SubscriptionState {
     /// Replaces all partitions by a manual assignment. Earlier cursors are no longer valid.
     pub(crate) fn assign_manually(&mut self, starts: &Offsets, revision: i32) {
         self.is_manual = true;
-        self.topics = starts.topics().keys().cloned().collect();
+        self.topics = TopicNumbers::in_order(starts.topics().keys());
         self.assign(starts, revision, true);
     }
 

@@ -1,0 +1,163 @@
+//! Keeps the responses of a slow client so small that it returns before its session expires.
+//!
+//! A client that needs longer for a response than its session lasts can never commit, and would get
+//! the same response in each new session. So after a session has expired with uncommitted records, the
+//! next sessions of its group begin with one record. Each time that the client returns, the limit
+//! doubles, up to what the client processes in half of the session timeout. It is lifted when it reaches
+//! the client's own `max_records`.
+//!
+//! ```text
+//!   500 records, expired ─► 1 ─► 2 ─► 4 ─► … ─► 128 ─► 250 ─► 250       at 60 ms for a record
+//! ```
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::SlowClient;
+
+pub(super) struct Pace {
+    /// The limit of the group when the session was opened.
+    initial_limit: Option<NonZeroU32>,
+    limit: Option<NonZeroU32>,
+    /// How long a response should keep the client busy at most.
+    target_time: Duration,
+    /// The response that the client is processing, while there is a limit.
+    held: Option<HeldResponse>,
+    slow_client: Option<SlowClient>,
+}
+
+struct HeldResponse {
+    records: u32,
+    /// The `max_records` of its poll.
+    requested: u32,
+    sent_at: Instant,
+}
+
+/// What a session that ends leaves to the next sessions of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LimitChange {
+    Keep,
+    /// `None` lifts the limit.
+    Set(Option<NonZeroU32>),
+}
+
+impl Pace {
+    pub(super) fn new(limit: Option<NonZeroU32>, session_timeout: Duration) -> Self {
+        Self {
+            initial_limit: limit,
+            limit,
+            target_time: session_timeout / 2,
+            held: None,
+            slow_client: None,
+        }
+    }
+
+    /// Returns the most records in the response to a poll that asks for `requested`.
+    pub(super) fn max_records(&self, requested: NonZeroU32) -> usize {
+        self.limit.map_or(requested, |it| it.min(requested)).get() as usize
+    }
+
+    pub(super) fn note_response(&mut self, records: usize, requested: NonZeroU32) {
+        if self.limit.is_some() {
+            self.held = Some(HeldResponse {
+                records: u32::try_from(records).unwrap_or(u32::MAX),
+                requested: requested.get(),
+                sent_at: Instant::now(),
+            });
+        }
+    }
+
+    /// Adapts the limit, because the client has come back to commit or to poll.
+    pub(super) fn note_return(&mut self) {
+        let (Some(held), Some(limit)) = (self.held.take(), self.limit) else {
+            return;
+        };
+        let time_per_record = held.sent_at.elapsed() / held.records.max(1);
+        let affordable = self.target_time.as_nanos() / time_per_record.as_nanos().max(1);
+        let affordable = u32::try_from(affordable).unwrap_or(u32::MAX).max(1);
+        // A small response does not show that the client can take more than the limit.
+        let doubled = held.records.saturating_mul(2);
+        let next = doubled.max(limit.get()).min(affordable);
+        let is_slow = affordable < doubled.min(held.requested);
+        self.slow_client = is_slow.then_some(SlowClient {
+            time_per_record,
+            max_records: affordable,
+        });
+        self.limit = if next < held.requested {
+            NonZeroU32::new(next)
+        } else {
+            None
+        };
+    }
+
+    /// Returns the client's speed if that keeps its responses from growing.
+    pub(super) fn slow_client(&self) -> Option<SlowClient> {
+        self.slow_client
+    }
+
+    /// Notes that the session has expired while its client held uncommitted records.
+    pub(super) fn note_lost_response(&mut self) {
+        self.initial_limit = None;
+        self.limit = Some(NonZeroU32::MIN);
+    }
+
+    pub(super) fn change_for_group(&self) -> LimitChange {
+        if self.limit == self.initial_limit {
+            LimitChange::Keep
+        } else {
+            LimitChange::Set(self.limit)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REQUESTED: NonZeroU32 = NonZeroU32::new(500).unwrap();
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Returns the sizes of eleven responses to a client with a backlog.
+    async fn sizes(pace: &mut Pace, millis_per_record: u64) -> Vec<usize> {
+        let mut sizes = Vec::new();
+        for _ in 0..11 {
+            let records = pace.max_records(REQUESTED);
+            pace.note_response(records, REQUESTED);
+            tokio::time::advance(Duration::from_millis(records as u64 * millis_per_record)).await;
+            pace.note_return();
+            sizes.push(records);
+        }
+        sizes
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_grow_to_what_the_client_processes_in_half_of_its_timeout() {
+        let mut pace = Pace::new(Some(NonZeroU32::MIN), TIMEOUT);
+        let expected = [1, 2, 4, 8, 16, 32, 64, 128, 250, 250, 250];
+        assert_eq!(sizes(&mut pace, 60).await, expected);
+        assert_eq!(pace.slow_client().unwrap().max_records, 250);
+        let learned = LimitChange::Set(NonZeroU32::new(250));
+        assert_eq!(pace.change_for_group(), learned);
+        assert_eq!(sizes(&mut pace, 20_000).await[1..], [1; 10]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_is_lifted_for_a_fast_client() {
+        let mut pace = Pace::new(Some(NonZeroU32::MIN), TIMEOUT);
+        assert_eq!(sizes(&mut pace, 1).await[8..], [256, 500, 500]);
+        assert_eq!(pace.slow_client(), None);
+        assert_eq!(pace.change_for_group(), LimitChange::Set(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_is_limited_until_a_response_is_lost() {
+        let mut pace = Pace::new(None, TIMEOUT);
+        assert_eq!(sizes(&mut pace, 50).await, [500; 11]);
+        assert_eq!(pace.change_for_group(), LimitChange::Keep);
+        pace.note_lost_response();
+        let one = Some(NonZeroU32::MIN);
+        assert_eq!(pace.change_for_group(), LimitChange::Set(one));
+    }
+}

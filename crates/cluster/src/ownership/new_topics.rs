@@ -1,0 +1,119 @@
+//! Decides which partitions of a session's topics have appeared since its *group* began to read. They
+//! start at their beginning, whatever `auto_offset_reset` says, and whichever member notices them.
+//!
+//! Kafka does not say when a topic was created. So the first of these that applies decides:
+//!
+//! | | new partitions |
+//! |---|---|
+//! | a session of the group has the topic | those that are new to that session |
+//! | a session of the group waits for the topic, by name or by pattern | all |
+//! | the group has committed in the topic | all without a commit |
+//! | the group has no session, but has committed in another topic that the pattern matches | all |
+//! | otherwise | none |
+//!
+//! Only the commits of sessions count, because a session with `latest` commits where each partition
+//! starts. Other clients may have no commit in an old partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sluice_kafka::Error;
+use sluice_raft::SessionView;
+use sluice_runtime::Deadline;
+use sluice_types::{
+    KafkaIdentity, KnownTopics, OffsetReset, SessionSpec, TopicName, TopicSelector,
+};
+
+use super::core::Core;
+use super::host::SessionHost;
+use super::topic_selection::matching;
+
+type PartitionCounts = BTreeMap<TopicName, i32>;
+
+/// The topics that a session is about to read.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DescribedTopics {
+    /// The topics as they are now.
+    pub(super) known: KnownTopics,
+    /// For the topics that the group knows or has waited for: how many of their partitions are not new.
+    pub(super) group_partition_counts: PartitionCounts,
+}
+
+/// Describes `topics` for a session with this specification.
+///
+/// # Errors
+/// [`Error::TopicNotFound`], or if Kafka does not respond.
+pub(super) async fn describe<H: SessionHost>(
+    core: &Core<H>,
+    spec: &SessionSpec,
+    topics: &[TopicName],
+    identity: &KafkaIdentity,
+    deadline: Deadline,
+) -> Result<DescribedTopics, Error> {
+    let host = &core.host;
+    let known = host
+        .describe_topics_with_ids(topics, identity, deadline)
+        .await?;
+    let is_missing = |topic: &&TopicName| known.partition_count(topic).is_none();
+    let missing: Vec<TopicName> = topics.iter().filter(is_missing).cloned().collect();
+    if !missing.is_empty() {
+        return Err(Error::TopicNotFound(missing));
+    }
+    let mut readers = core.registry.list(Some(&spec.group_id), None, usize::MAX);
+    readers.retain(|it| !it.spec.topics.is_empty() || it.spec.options.selector.is_some());
+    let mut counts = counts_of_readers(&readers, topics)?;
+    // With the other policies, it makes no difference whether a partition is new.
+    if spec.auto_offset_reset == OffsetReset::Latest && counts.len() < topics.len() {
+        let committed = host
+            .committed_topics(&spec.group_id, identity, deadline)
+            .await?;
+        let is_all_new = readers.is_empty() && has_read_pattern(spec, &committed)?;
+        for topic in topics {
+            if is_all_new || committed.contains(topic) {
+                counts.entry(topic.clone()).or_insert(0);
+            }
+        }
+    }
+    Ok(DescribedTopics {
+        known,
+        group_partition_counts: counts,
+    })
+}
+
+/// Returns the initial partition counts of those `topics` that one of the sessions has or waits for.
+fn counts_of_readers(
+    readers: &[SessionView],
+    topics: &[TopicName],
+) -> Result<PartitionCounts, Error> {
+    let wanted: BTreeSet<&TopicName> = topics.iter().collect();
+    let mut counts = PartitionCounts::new();
+    let mut selectors: Vec<&TopicSelector> = Vec::new();
+    for reader in readers {
+        for (topic, count) in PartitionCounts::from(&reader.initial_partition_counts) {
+            if wanted.contains(&topic) {
+                let lowest = counts.entry(topic).or_insert(count);
+                *lowest = count.min(*lowest);
+            }
+        }
+        if let Some(selector) = &reader.spec.options.selector
+            && !selectors.contains(&selector)
+        {
+            selectors.push(selector);
+        }
+    }
+    for selector in selectors {
+        for topic in matching(selector, topics.iter())? {
+            counts.entry(topic).or_insert(0);
+        }
+    }
+    Ok(counts)
+}
+
+/// Returns whether the session has a pattern that matches one of the `committed` topics.
+fn has_read_pattern(spec: &SessionSpec, committed: &BTreeSet<TopicName>) -> Result<bool, Error> {
+    match &spec.options.selector {
+        Some(pattern @ TopicSelector::Pattern(_)) => {
+            Ok(!matching(pattern, committed.iter())?.is_empty())
+        }
+        Some(TopicSelector::Names(_)) | None => Ok(false),
+    }
+}

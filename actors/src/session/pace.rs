@@ -75,7 +75,8 @@ impl Pace {
             return;
         };
         let time_per_record = held.sent_at.elapsed() / held.records.max(1);
-        let affordable = self.target_time.as_nanos() / time_per_record.as_nanos().max(1);
+        // Rounded up, so that a fixed pause between polls does not hold the limit at one record.
+        let affordable = (self.target_time.as_nanos()).div_ceil(time_per_record.as_nanos().max(1));
         let affordable = u32::try_from(affordable).unwrap_or(u32::MAX).max(1);
         // A small response does not show that the client can take more than the limit.
         let doubled = held.records.saturating_mul(2);

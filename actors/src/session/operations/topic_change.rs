@@ -102,6 +102,7 @@ impl Recorded {
         );
         member.change_topics(&new.spec.topics, self.seq);
         let spec = Arc::make_mut(&mut setup.spec);
+        spec.principal = new.spec.principal;
         spec.topics = new.spec.topics;
         spec.options = new.spec.options;
         publish(setup.spec.clone());

@@ -138,7 +138,9 @@ impl SessionHost for LocalHost {
                     return Ok(commits.iter().map(|(at, _)| at.topic).collect());
                 }
                 // The coordinator may be loading its offsets.
-                Err(error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout)) => {
+                Err(
+                    error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout | Error::Rebalancing),
+                ) => {
                     self.kafka.check_circuit_breaker()?;
                     if deadline.remaining() <= RETRY_DELAY {
                         return Err(error);
@@ -146,7 +148,13 @@ impl SessionHost for LocalHost {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 // Kafka cannot list offsets, or refuses the group. The join reports the latter.
-                Err(_) => return Ok(BTreeSet::new()),
+                Err(
+                    Error::Unsupported(_)
+                    | Error::RequestUnsupported
+                    | Error::AccessDenied(_)
+                    | Error::InconsistentProtocol,
+                ) => return Ok(BTreeSet::new()),
+                Err(error) => return Err(error),
             }
         }
     }

@@ -226,6 +226,7 @@ fn can_change_in_place(session: &Session, new: &SessionSpec) -> bool {
         .clone_from(&old.options.filter.required);
     options.filter.claims.clone_from(&old.options.filter.claims);
     with_old_topics == *old
+        && new.kafka_user == old.kafka_user
         && session.mode == AssignmentMode::Subscribed
         && old.assignment_strategy.is_cooperative()
         && !old.topics.is_empty()

@@ -240,10 +240,15 @@ impl RequestPermit {
         Ok(())
     }
 
-    /// Returns how many permits its port has left.
-    pub(crate) fn free_permits(&self) -> u64 {
-        let connection = self.connection.as_ref();
-        connection.map_or(u64::MAX, |it| it.state().permits.free())
+    /// Returns how many more permits its port has left than this principal holds.
+    pub(crate) fn free_permits(&self, principal: Option<&PrincipalName>) -> u64 {
+        let Some(connection) = &self.connection else {
+            return u64::MAX;
+        };
+        let share = connection.state().permits.of(principal);
+        share
+            .free()
+            .saturating_sub(share.used_in_share().unwrap_or(0))
     }
 
     /// Returns the principal in whose share the permit counts.

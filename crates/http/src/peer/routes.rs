@@ -21,6 +21,7 @@ use tracing::Span;
 
 use super::arguments;
 use super::heads::CallHead;
+use super::kinds::Kind;
 use crate::connection::usage::RequestPermit;
 use crate::error::Problem;
 use crate::input::body::{body_too_large, truncated_body};
@@ -169,15 +170,20 @@ impl IncomingCall<'_> {
             RoutedRequest::from_other_node(self.caller.clone(), self.entry_node.clone());
         routed.refusal = head.refusal();
         let mut gate = Gate::new(self.when_busy);
+        let principal = self.caller.sharing_principal();
         let open = match self.when_busy {
-            WhenBusy::Refuse(kind) => state
-                .open_calls
-                .open(kind, self.permit.free_permits())
-                .map(Some),
+            WhenBusy::Refuse(activity) => {
+                let kind = Kind {
+                    principal: principal.cloned(),
+                    activity,
+                };
+                let free_permits = self.permit.free_permits(principal);
+                state.open_calls.open(kind, free_permits).map(Some)
+            }
             WhenBusy::Serve | WhenBusy::Acknowledge => Ok(None),
         };
         gate.permit = match &open {
-            Ok(_) => self.permit.take(self.caller.sharing_principal()),
+            Ok(_) => self.permit.take(principal),
             Err(limit) => Err(*limit),
         };
         if routed.refusal.is_some() {

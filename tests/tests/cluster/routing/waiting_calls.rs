@@ -1,29 +1,57 @@
 //! Tests an owner for which more forwarded requests wait than it has permits.
 
+use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{TestCluster, TestKafka, TestQueue, eventually};
+use sluice_tests::{AccessFile, TestCluster, TestKafka, TestQueue, eventually};
 use tokio::task::JoinSet;
 
-use crate::cluster::routing::{DEADLINE, create_session_at, create_topic, poll_body, spec};
+use crate::cluster::routing::{DEADLINE, create_topic, poll_body, spec};
 
 /// The permits of the internal port with 512 MiB.
 const PERMITS: usize = 1_536;
 
+const RULES: &str = r#"
+[role.team]
+read = ["*"]
+write = ["*"]
+groups = ["*"]
+manage_queues = ["*"]
+admin = "write"
+"#;
+
+/// With a principal, whose share of the permits is used up before the port is.
 #[tokio::test]
 async fn idle_receives_leave_permits_for_polls() {
     let kafka = TestKafka::shared().await;
-    let cluster = TestCluster::builder(kafka.bootstrap()).long_leases();
+    let access = AccessFile::create(&["team"], RULES).unwrap();
+    let cluster = TestCluster::builder(kafka.bootstrap())
+        .long_leases()
+        .access(&access);
     let cluster = cluster.node_env(1, "SLUICE_LIMITS__MEMORY_BYTES", "512MiB");
     // Otherwise the smaller node would get no sessions.
     let cluster = cluster.env("SLUICE_LIMITS__SESSIONS_PER_NODE", 5);
     let cluster = cluster.start().await;
     let topic = create_topic(kafka, 0).await;
-    let spec = || spec(&topic, &json!({}));
-    let (id, owner) = create_session_at(&cluster, 1, spec, |at| at == 1).await;
-    let client = cluster.client(0);
+    let client = access.client("team", &cluster.client(0));
+    // A session starts on its entry node if no other has fewer.
+    let at_owner = access.client("team", &cluster.client(1));
+    let subscribed = at_owner
+        .subscribe(spec(&topic, &json!({})))
+        .await
+        .expect(200);
+    let id = subscribed.str_field("consumer_id");
+    assert_eq!(client.describe(id).await.expect(200)["owner"], "sluice-1");
     let queue = TestQueue::new(&client, &[&topic]);
     queue.configure(json!({})).await.expect(200);
-    cluster.move_queue(queue.name(), owner).await;
+    let admin = access.client("team", &cluster.node(1).admin());
+    let path = format!("{}/move", queue.path());
+    eventually(DEADLINE, "the owner takes the queue", async || {
+        let moved = admin
+            .call(Method::POST, &path, json!({"node": "sluice-1"}))
+            .await;
+        moved.status() == Some(204)
+    })
+    .await;
 
     // In steps, so that no node is busy.
     let mut receives = JoinSet::new();
@@ -44,5 +72,5 @@ async fn idle_receives_leave_permits_for_polls() {
         .await;
     }
 
-    client.consume(&id, poll_body(0)).await.expect(200);
+    client.consume(id, poll_body(0)).await.expect(200);
 }

@@ -88,9 +88,16 @@ impl<H: SessionHost> Ownership<H> {
             for _ in 0..INTERVALS_PER_PERIOD {
                 sleep(INTERVAL).await;
                 let wanted = self.wanted_moves(by_session);
-                if !wanted.is_empty() {
-                    start_requested_moves(&self.core, agent.balanced_moves(wanted).await);
+                // Without a majority, a handover would only interrupt the session.
+                if wanted.is_empty() || self.core.identity.remaining_lease().is_zero() {
+                    continue;
                 }
+                let moves = agent.balanced_moves(wanted).await;
+                // A handover stops its session even if it fails, so the next one needs new periods.
+                for started in &moves {
+                    by_session.lock().remove(&started.claim.id);
+                }
+                start_requested_moves(&self.core, moves);
             }
             by_session.lock().retain(|_, entries| entries.end_period());
         }

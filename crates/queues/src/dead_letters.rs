@@ -18,8 +18,11 @@ use sluice_types::{
 
 use crate::log::{decode, encode, value_of};
 use crate::state::{DeadLetterCause, Entry, Id, SourceId};
-use crate::{DeadLetter, Error, Position, ShownKey};
+use crate::{DeadLetter, Error, Position, ReplayId, ShownKey};
 
+/// The replay that has delivered a message. It counts among the headers of the message, so that the
+/// message still has it after a redrive.
+const REPLAY: &str = "sluice-replay";
 /// The first header that a dead letter has after those of its message.
 const QUEUE: &str = "sluice-queue";
 const REASON: &str = "sluice-reason";
@@ -44,6 +47,24 @@ pub enum DeadLetterAction {
     Discard,
 }
 
+/// A message whose dead letter is due.
+pub(crate) struct DeadMessage<'a> {
+    pub job: Id,
+    pub entry: &'a Entry,
+    pub cause: DeadLetterCause,
+    /// Set if it is a message of this replay.
+    pub replay: Option<&'a ReplayId>,
+    /// Without it, a header of the dead letter says so.
+    pub record: Option<&'a Record>,
+}
+
+/// Returns the replay that had delivered a redriven message before it became a dead letter.
+pub(crate) fn replay_before_redrive(message: &Record) -> Option<ReplayId> {
+    let headers = message.headers.iter();
+    let header = headers.filter(|it| it.name == REPLAY.as_bytes()).last()?;
+    str::from_utf8(header.value?).ok()?.parse().ok()
+}
+
 /// The writer and reader of the dead letters of one queue.
 pub(crate) struct DeadLetters {
     queue: QueueName,
@@ -56,17 +77,20 @@ impl DeadLetters {
         Self { queue, key }
     }
 
-    /// Returns the dead letter of a message. `at` is the partition of its job. Without its record, a
-    /// header says so.
+    /// Returns the dead letter of a message. `at` is the partition of its job.
     pub(crate) fn record(
         &self,
         to: TopicPartition,
         at: &TopicPartition,
-        job: Id,
-        entry: &Entry,
-        cause: DeadLetterCause,
-        record: Option<&Record>,
+        message: &DeadMessage<'_>,
     ) -> NewRecord {
+        let DeadMessage {
+            job,
+            entry,
+            cause,
+            replay,
+            record,
+        } = *message;
         let mut headers = RecordHeaders::default();
         for header in record.iter().flat_map(|it| it.headers.iter()) {
             headers.push(
@@ -75,6 +99,7 @@ impl DeadLetters {
             );
         }
         for (name, value) in [
+            (REPLAY, replay.map(ReplayId::to_string)),
             (QUEUE, Some(self.queue.to_string())),
             (REASON, Some(cause.as_str().to_owned())),
             (DETAIL, entry.reason.as_deref().map(str::to_owned)),

@@ -59,7 +59,7 @@ pub struct Message {
     pub record: Arc<Record>,
     pub receipt: Receipt,
     pub tenant: TenantId,
-    /// Set if a replay delivers it.
+    /// Set if a replay delivers it, or had delivered it before a redrive.
     pub replay: Option<ReplayId>,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,

@@ -12,6 +12,7 @@ use super::limiter::{FlowLimits, Quota};
 use super::overflow::Overflows;
 use super::paging::Pager;
 use super::store::{Class, MessageRef, Rank, Store, Turn, flow_of_entry};
+use crate::dead_letters::replay_before_redrive;
 use crate::state::{
     BacklogId, CopyState, DeadLetterCause, Ending, Entry, Id, Lease, MessageMeta, PageKind,
     ReadyCause, Stage, Token, label,
@@ -75,7 +76,9 @@ impl<'a> Deliveries<'a> {
         }
         let sources = self.store.sources();
         for message in &mut messages {
-            message.replay = sources.replay_of(message.receipt.id.source).cloned();
+            if let Some(replay) = sources.replay_of(message.receipt.id.source) {
+                message.replay = Some(replay.clone());
+            }
         }
         messages
     }
@@ -535,7 +538,10 @@ fn message_of(entry: &Entry, record: &Arc<Record>) -> Option<Message> {
             token: entry.lease.as_ref()?.token,
         },
         tenant: entry.message.tenant,
-        replay: None,
+        replay: entry
+            .message
+            .origin
+            .and_then(|_| replay_before_redrive(record)),
         delivery_count: entry.delivery_count(),
         failures: entry.failures,
     })

@@ -401,7 +401,8 @@ impl<'a> Report<'a> {
     pub(crate) fn progress(&self) -> Offsets {
         let is_waited_for = |entry: &&Entry| entry.is_ready() || entry.open_lease().is_some();
         let entries = self.active_entries().filter(is_waited_for);
-        let firsts = self.active_backlogs().map(|active| active.first.id);
+        let backlogs = self.queue.state.backlogs.values();
+        let firsts = backlogs.flat_map(|backlog| backlog.lowest_ids());
         let mut lowest = BTreeMap::new();
         for id in entries.map(|entry| entry.message.id).chain(firsts) {
             let offset = lowest.entry(id.source).or_insert(id.offset);

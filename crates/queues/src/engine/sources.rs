@@ -319,7 +319,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the replay to which the messages of a source belong.
-    pub(super) fn replay_of(self, source: SourceId) -> Option<&'a ReplayId> {
+    pub(crate) fn replay_of(self, source: SourceId) -> Option<&'a ReplayId> {
         let newest = self.state.replays.last()?;
         self.is_replayed(source).then_some(&newest.id)
     }

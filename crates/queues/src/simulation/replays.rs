@@ -281,3 +281,26 @@ fn records_that_kafka_deletes_ahead_of_a_replay_are_counted_as_lost() {
         assert_eq!(world.status().await.lost, replay.deleted_offsets);
     });
 }
+
+#[test]
+fn new_jobs_behind_a_replay_of_their_key_count_as_lag() {
+    run(1, async {
+        let world = World::start(spec(QueueOrder::Key), 1_000_000).await;
+        for _ in 0..5 {
+            world.produce(keyed(7));
+        }
+        assert_eq!(world.drain(secs(5)).await.len(), 5);
+        let queue = world.queue().await;
+        let progress = || queue.0.lock().engine.report().progress();
+        let before = progress();
+        start_replay(&world, "again", &ReplaySelection::default()).await;
+        sleep(secs(5)).await;
+        for _ in 0..100 {
+            world.produce(keyed(7));
+        }
+        world.scan().await;
+        assert_eq!(progress(), before);
+        assert_eq!(world.drain(secs(5)).await.len(), 105);
+        assert_ne!(progress(), before);
+    });
+}

@@ -230,6 +230,21 @@ impl Backlog {
         self.read(&mut cursor)
     }
 
+    /// Returns identifiers of its messages, among them the lowest of each source. The backlog of a
+    /// key can have several sources, such as a replay and the partition itself.
+    pub(crate) fn lowest_ids(&self) -> impl Iterator<Item = Id> {
+        let has_one_source = self
+            .first()
+            .is_some_and(|it| it.id.source == self.back.source);
+        // Most backlogs are like this, and long ones would take a while to decode.
+        let count = if self.is_sorted && has_one_source {
+            1
+        } else {
+            usize::MAX
+        };
+        self.iter().take(count).map(|message| message.id)
+    }
+
     /// Returns the identifier of the message that was added last.
     pub(crate) fn last_id(&self) -> Id {
         Id {

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{ERROR_PAUSE, TaskResult};
 use crate::Error;
+use crate::dead_letters::DeadMessage;
 use crate::dead_letters::to_copy;
 use crate::engine::{CopyPlan, Engine, Gathered, SourceRange};
 use crate::log::{encode, new_record};
@@ -248,9 +249,14 @@ impl Inner {
                 cause,
                 to: to.source,
             };
-            let dead_letters = &self.dead_letters;
-            let record =
-                dead_letters.record(to.at.clone(), at, job, entry, cause, record.as_deref());
+            let message = DeadMessage {
+                job,
+                entry,
+                cause,
+                replay: engine.sources().replay_of(id.source),
+                record: record.as_deref(),
+            };
+            let record = self.dead_letters.record(to.at.clone(), at, &message);
             Some((outgoing, record))
         };
         gathered.iter().filter_map(encode).unzip()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{EndpointResponse, TestEndpoint, TestNode, TestTopic};
+use sluice_tests::{EndpointResponse, TestEndpoint, TestNode, TestTopic, eventually};
 
 use super::{Setup, TOKEN};
 use crate::queues::{DEADLINE, letter_topic, wait_for_description, wait_for_letters};
@@ -183,4 +183,41 @@ async fn purged_messages_are_not_sent_when_the_endpoint_is_back() {
     let statuses = setup.endpoint.requests().into_iter().map(|it| it.1);
     let since_back = Vec::from_iter(statuses.skip_while(|status| *status == 500));
     assert!(!since_back.contains(&500), "{since_back:?}");
+}
+
+#[tokio::test]
+async fn a_replayed_message_keeps_its_id_through_redrives() {
+    let endpoint = TestEndpoint::start(|request| match request.header("ce-kafkareplay") {
+        None => 200.into(),
+        Some(_) => EndpointResponse {
+            headers: "Sluice-Reject: true\r\n",
+            ..422.into()
+        },
+    });
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write("job", 1).await;
+    setup.configure(5, json!({"secret": "billing"})).await;
+    let first = setup.wait_for_requests(200, 1).await.remove(0);
+    // A replay would leave an unfinished job out.
+    eventually(DEADLINE, "the job is finished", async || {
+        setup.queue.describe().await.expect(200)["depth"] == 0
+    })
+    .await;
+    let all = json!({"from": "earliest", "until": "latest", "id": "again"});
+    setup.queue.post("replay", all).await.expect(200);
+    for _ in 0..2 {
+        eventually(DEADLINE, "the dead letter is redriven", async || {
+            let redriven = setup.queue.post("redrive", json!({"all": true})).await;
+            redriven.expect(200)["redriven"] == 1
+        })
+        .await;
+    }
+    let replayed = setup.wait_for_requests(422, 3).await;
+    assert_ne!(replayed[0].header("webhook-id"), first.header("webhook-id"));
+    for request in &replayed {
+        assert_eq!(
+            request.header("webhook-id"),
+            replayed[0].header("webhook-id")
+        );
+    }
 }

@@ -68,7 +68,7 @@ impl Args {
     fn request(&self, client: &Client) -> RequestBuilder {
         let reads_all = self.until.is_some() && self.last.is_none();
         let offsets = self.partition.zip(self.offset);
-        let mut query = json!({
+        let query = json!({
             "from": self.from.or(reads_all.then_some(LogTime::Earliest)),
             "until": self.until.map(|_| "end"),
             "last": self.last,
@@ -76,10 +76,9 @@ impl Args {
             "offsets": offsets.map(|(partition, offset)| format!("{partition}:{offset}")),
             // In other formats, a tombstone and the JSON `null` look the same.
             "value_format": self.value_format.as_deref().unwrap_or("string"),
+            // An object has only the last of several headers with the same name.
+            "headers_format": "list",
         });
-        if client.prints_json {
-            query["headers_format"] = json!("list");
-        }
         let keys = Vec::from_iter(self.key.iter().map(|key| ("key", key)));
         client
             .get(&["api", "topics", self.topic.as_str(), "stream"])
@@ -132,11 +131,21 @@ struct Record<'a> {
     timestamp: i64,
     #[serde(borrow)]
     key: &'a RawValue,
+    key_encoding: Option<String>,
     #[serde(borrow)]
     value: &'a RawValue,
     value_encoding: Option<String>,
     #[serde(borrow)]
-    headers: &'a RawValue,
+    headers: Vec<Header<'a>>,
+}
+
+#[derive(Deserialize)]
+struct Header<'a> {
+    #[serde(borrow)]
+    key: &'a RawValue,
+    #[serde(borrow)]
+    value: &'a RawValue,
+    value_encoding: Option<String>,
 }
 
 /// Formats a record for people.
@@ -144,17 +153,33 @@ fn record_text(record: &Record<'_>, format: Option<&str>) -> String {
     let Record {
         partition, offset, ..
     } = record;
-    let key = record.key.get();
-    let value = value_text(record, format);
-    let encoding = match &record.value_encoding {
-        Some(encoding) => format!(" ({encoding})"),
-        None => String::new(),
-    };
-    let headers = match record.headers.get() {
-        "{}" => "",
-        headers => headers,
-    };
-    printable(format!("{partition}/{offset}  {key}  {value}{encoding}  {headers}").trim())
+    let key = with_encoding(record.key.get(), record.key_encoding.as_deref());
+    let value = with_encoding(
+        &value_text(record, format),
+        record.value_encoding.as_deref(),
+    );
+    let headers = headers_text(&record.headers);
+    printable(format!("{partition}/{offset}  {key}  {value}  {headers}").trim())
+}
+
+/// Names the encoding of bytes that are not text, so that they do not look like that text.
+fn with_encoding(text: &str, encoding: Option<&str>) -> String {
+    match encoding {
+        Some(encoding) => format!("{text} ({encoding})"),
+        None => text.to_owned(),
+    }
+}
+
+/// Formats all headers in their order, like a JSON object in which a name can repeat.
+fn headers_text(headers: &[Header<'_>]) -> String {
+    if headers.is_empty() {
+        return String::new();
+    }
+    let members = headers.iter().map(|header| {
+        let value = with_encoding(header.value.get(), header.value_encoding.as_deref());
+        format!("{}:{value}", header.key.get())
+    });
+    format!("{{{}}}", Vec::from_iter(members).join(","))
 }
 
 /// Formats the value of a record for people. Without a chosen format, a text that is JSON has no quotes.

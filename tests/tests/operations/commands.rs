@@ -178,6 +178,10 @@ async fn the_json_of_follow_is_produced_as_the_same_records() {
     shell
         .expect(&for_people, 0, r#"(tombstone) 0/2 "" null"#)
         .await;
+    let binary_key = r#"0/0 "/w==" (base64) "/gA=" (base64)"#;
+    shell.expect(&for_people, 0, binary_key).await;
+    let all_headers = r#"{"a":"1","a":null,"b":"/w==" (base64)}"#;
+    shell.expect(&for_people, 0, all_headers).await;
     let exported = follow(&original).await;
     produce(&copy, &exported).await;
     let copied = follow(&copy).await;

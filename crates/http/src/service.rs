@@ -27,8 +27,8 @@ use crate::connection::{
 };
 use crate::error::{Code, Origin, Problem};
 use crate::event_stream::{Framing, StreamStart, accept_last_event_id_parameter};
-use crate::reply::Reply;
 use crate::reply::content_negotiation::{ContentEncoding, accepts};
+use crate::reply::{Reply, alertmanager};
 use crate::request::context::{REQUEST_ID, RequestContext};
 use crate::request::query::take_parameter;
 use crate::request::record::RequestRecord;
@@ -211,6 +211,12 @@ impl PortService {
             return Ok(preflight_response);
         }
         let route = find_route(received.path, &http)?;
+        let is_webhook = route.access == RouteAccess::PrincipalsOrSignature;
+        let dialect = if is_webhook && alertmanager::is_sender(http.headers()) {
+            &alertmanager::DIALECT
+        } else {
+            dialect
+        };
         let is_stream = route.response_type == ResponseType::Stream;
         let start = is_stream.then(|| {
             accept_last_event_id_parameter(&mut http);

@@ -245,6 +245,15 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
     }
     let with_body = client.call(Method::GET, &path, json!({"a": 1})).await;
     with_body.expect_problem(422, "invalid_field");
+    let redirected = client.request(Method::GET, &path);
+    let redirected = redirected.header("referer", format!("http://sluice.example{path}"));
+    let refused = client.send(redirected).await;
+    assert!(
+        refused
+            .expect_problem(422, "invalid_field")
+            .text
+            .contains("308")
+    );
     let handshake = client.request(Method::OPTIONS, &path);
     let sender = "events.example.com";
     let handshake = handshake.header("webhook-request-origin", sender);
@@ -284,6 +293,30 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
         stored(kafka, &topic).await,
         [&*format!("-||{challenge}"), "-||command=%2Forder"]
     );
+}
+
+#[tokio::test]
+async fn alertmanager_is_refused_with_a_status_that_it_repeats() {
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic(kafka, 1).await;
+    let rules = "[role.alerts]\nwrite = ['*']\nrequests = '1/s'";
+    let access = AccessFile::create(&["alerts"], rules).unwrap();
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
+    let client = access.client("alerts", &node.client());
+    for (agent, status) in [("Alertmanager/0.28.1", 503), ("Telegraf/1.37.2", 429)] {
+        let refused = eventually(DEADLINE, "the limit is reached", async || {
+            let result = ingest(&client, &topic, "", &[("user-agent", agent)], "{}").await;
+            (result.status() != Some(200)).then_some(result).ok_or(())
+        });
+        let refused = refused.await.expect(status);
+        assert_eq!(refused["code"], "rate_limited");
+        assert_eq!(refused["status"], status);
+        assert!(refused.header("retry-after").is_some());
+    }
 }
 
 const SECRET: &str = "the secret of the test";

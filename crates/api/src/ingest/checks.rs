@@ -1,8 +1,9 @@
 //! Responds to the requests with which senders check a URL before they use it. None writes a record.
 
+use actix_web::http::Method;
 use actix_web::http::header::{
-    CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING,
-    X_CONTENT_TYPE_OPTIONS,
+    CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, REFERER,
+    TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
 };
 use serde::Deserialize;
 use sluice_access_rules::SignatureScheme;
@@ -21,7 +22,8 @@ operation! {
     /// Confirms the URL to a sender that checks it with `GET` or `HEAD`.
     ///
     /// It needs no credential, and does not say whether the topic exists. The query is ignored,
-    /// except that Meta's `hub.challenge` is returned as text.
+    /// except that Meta's `hub.challenge` is returned as text. A `GET` with a body or with `Referer` gets
+    /// 422, because it was probably a `POST` before a redirect.
     CHECK: GET "/api/topics/{topic}/ingest" => serve_here(confirm),
     access: Public,
     response_type: Other,
@@ -60,6 +62,14 @@ impl Input for Check {
         if has_length || headers.contains_key(TRANSFER_ENCODING) {
             // Its sender would take 200 to mean that the body is stored.
             errors.add("body", "must be sent with POST");
+        }
+        if request.method() == Method::GET && headers.contains_key(REFERER) {
+            // After 301 or 302, Go's client repeats a POST as such a GET, without the body.
+            errors.add(
+                "Referer",
+                "shows that this GET follows a redirect, which has dropped the body of a POST: give \
+                 the sender the final URL, or redirect with 308",
+            );
         }
         let mut parameters = form_urlencoded::parse(query.as_bytes());
         let challenge = parameters.find(|(name, _)| name == "hub.challenge");

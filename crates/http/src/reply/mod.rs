@@ -1,5 +1,6 @@
 //! Prepares the response of a handler for the connection.
 
+pub(crate) mod alertmanager;
 mod body;
 mod compress;
 pub(crate) mod content_negotiation;

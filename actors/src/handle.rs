@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
+use sluice_kafka::client::AccountLogin;
 use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
@@ -74,6 +75,7 @@ pub struct SessionHandle(Arc<SessionHandleInner>);
 struct SessionHandleInner {
     claim: Claim,
     spec: watch::Receiver<Arc<SessionSpec>>,
+    first_login: Option<AccountLogin>,
     actor: Addr<SessionActor>,
     end_reason: Arc<OnceLock<EndReason>>,
 }
@@ -83,15 +85,23 @@ impl SessionHandle {
     pub(crate) fn new(
         claim: Claim,
         spec: watch::Receiver<Arc<SessionSpec>>,
+        first_login: Option<AccountLogin>,
         actor: Addr<SessionActor>,
         end_reason: Arc<OnceLock<EndReason>>,
     ) -> Self {
         Self(Arc::new(SessionHandleInner {
             claim,
             spec,
+            first_login,
             actor,
             end_reason,
         }))
+    }
+
+    /// Returns the login for Kafka from when the session was opened. Its Kafka consumer has this one
+    /// or a newer one. `None` if the session's Kafka user was not available.
+    pub(crate) fn first_login(&self) -> Option<&AccountLogin> {
+        self.0.first_login.as_ref()
     }
 
     /// Returns the claim (consumer id and epoch) under which the session runs.

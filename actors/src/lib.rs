@@ -23,7 +23,9 @@ pub use request::{
     Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
     Seek, SessionSnapshot, SharedPoll, SnapshotState, TopicChange, WriteAndCommit,
 };
-pub use session::{DeliveryAck, GroupMembershipOperation, ResponseSummary, ResponseWriter};
+pub use session::{
+    DeliveryAck, GroupMembershipOperation, MinResponse, ResponseSummary, ResponseWriter,
+};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};
 pub use sessions::{Sessions, SessionsConfig};
 pub use status::{ClientStop, LeftOutTopics, PartitionStatus, SessionStatus, SlowClient};

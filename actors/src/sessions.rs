@@ -125,12 +125,14 @@ impl Sessions {
         let guard = EndGuard::new(claim.clone(), end_reason.clone(), events, on_end);
         let (spec_sender, spec) = watch::channel(Arc::new(request.spec.clone()));
         let env = self.0.env.clone();
+        let kafka_user = request.spec.kafka_user.as_ref();
+        let login = env.kafka.accounts.login(kafka_user).ok();
         let index = self.0.next_arbiter.fetch_add(1, Ordering::Relaxed) as usize;
         let arbiter = &self.0.arbiters[index % self.0.arbiters.len()];
         let actor = SessionActor::start_in_arbiter(arbiter, move |_| {
             SessionActor::new(env, request, admission, guard, spec_sender)
         });
-        SessionHandle::new(claim, spec, actor, end_reason)
+        SessionHandle::new(claim, spec, login, actor, end_reason)
     }
 
     fn on_end(&self, claim: Claim) -> OnEnd {
@@ -170,6 +172,23 @@ impl Sessions {
             .values()
             .map(|session| session.claim().clone())
             .collect()
+    }
+
+    /// Returns the sessions that were opened with other certificates for Kafka than the current ones.
+    /// A Kafka consumer keeps its certificates, so they must be opened again.
+    pub fn with_outdated_certificates(&self) -> Vec<SessionHandle> {
+        let accounts = &self.0.env.kafka.accounts;
+        let is_outdated = |session: &SessionHandle| {
+            // Without its user, the session could not be opened again.
+            let Ok(login) = accounts.login(session.spec().kafka_user.as_ref()) else {
+                return false;
+            };
+            let first = session.first_login();
+            !first.is_some_and(|first| first.has_same_certificates(&login))
+        };
+        let mut sessions = Vec::from_iter(self.0.running.lock().values().cloned());
+        sessions.retain(is_outdated);
+        sessions
     }
 
     /// Returns what each session on this node has last reported.

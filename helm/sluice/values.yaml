@@ -41,7 +41,8 @@ kafka:
     # PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. Empty: no SASL. For OAUTHBEARER use `properties` and
     # `secretProperties`: docs/operate/kafka.md has an example.
     mechanism: ""
-    # An existing Secret with user name and password.
+    # An existing Secret with user name and password. Its changes apply without a restart, like those
+    # of the Secrets in `tls`.
     existingSecret: ""
     # The user name, if the Secret has only the password, as the Secret of a Strimzi KafkaUser.
     username: ""

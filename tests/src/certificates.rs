@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
-    PKCS_ECDSA_P256_SHA256,
+    PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -71,6 +72,20 @@ impl TestCa {
     pub fn issue_for(&self, names: &[&str]) -> TestCertificate {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let params = CertificateParams::new(names).expect("the names are valid");
+        self.sign(&params)
+    }
+
+    /// Issues a certificate without names that expires at this time, in seconds since 1970.
+    ///
+    /// # Panics
+    /// Never in practice: the parameters are valid.
+    pub fn issue_until(&self, expiry_seconds: u64) -> TestCertificate {
+        let mut params = CertificateParams::default();
+        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(expiry_seconds);
+        self.sign(&params)
+    }
+
+    fn sign(&self, params: &CertificateParams) -> TestCertificate {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key can be generated");
         let certificate = params.signed_by(&key, &**self.0);
         TestCertificate {

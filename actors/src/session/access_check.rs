@@ -7,11 +7,9 @@
 //! After a broker has refused the credentials, or a token could not be fetched, librdkafka does not
 //! report either when the credentials work again. So the session sends a request to a broker.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_kafka::KafkaCredentials;
-use sluice_kafka::client::RDKafkaErrorCode as Code;
+use sluice_kafka::client::{AccountLogin, RDKafkaErrorCode as Code};
 use tokio::time::Instant;
 
 use super::Member;
@@ -67,8 +65,8 @@ pub(super) enum AccessStep {
 #[derive(Default)]
 pub(super) struct AccessCheck {
     denied: Option<DeniedAccess>,
-    /// The credentials that the Kafka consumer has got since it was created.
-    credentials: Option<Arc<KafkaCredentials>>,
+    /// The login whose password the Kafka consumer has got last.
+    login: Option<AccountLogin>,
 }
 
 impl AccessCheck {
@@ -139,16 +137,17 @@ impl AccessCheck {
     /// Gives the Kafka consumer the current password of the session's Kafka user. It is used for
     /// connections that are opened later.
     pub(super) fn refresh_credentials(&mut self, setup: &Setup, member: &Member) {
-        let (Some(user), Some(connection)) = (&setup.spec.kafka_user, &member.connection) else {
+        let Some(connection) = &member.connection else {
             return;
         };
+        let kafka = &setup.env.kafka;
         // Without the user, the session continues with what it has.
-        let Ok(login) = setup.env.kafka.accounts.login(user) else {
+        let Ok(login) = kafka.accounts.login(setup.spec.kafka_user.as_ref()) else {
             return;
         };
-        if self.credentials.as_ref() != Some(&login.credentials) {
-            connection.consumer.set_credentials(&login.credentials);
-            self.credentials = Some(login.credentials);
+        if self.login.as_ref() != Some(&login) {
+            connection.consumer.set_password(&kafka.config, &login);
+            self.login = Some(login);
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) use operations::commit::ClientCommit;
 pub use operations::ending::GroupMembershipOperation;
 pub(crate) use operations::ending::{EndOp, EndStep, FinishReason};
 pub(crate) use response::ChunkPool;
-pub use response::{ResponseSummary, ResponseWriter};
+pub use response::{MinResponse, ResponseSummary, ResponseWriter};
 pub(crate) use setup::Environment;
 
 /// The session's partitions, its positions in them, and its Kafka consumer.

@@ -45,6 +45,11 @@ pub trait ResponseWriter: Debug + Send + Sync {
     /// Returns the formats of keys and values. The session fetches the schemas that they need.
     fn format(&self, spec: &SessionSpec) -> MessageFormat;
 
+    /// Returns the size for which an exclusive poll waits. Without it, the first record ends the wait.
+    fn min_response(&self) -> Option<MinResponse> {
+        None
+    }
+
     fn begin(&self, body: &mut Vec<u8>);
 
     /// Appends a record, which borrows librdkafka's memory. `index` counts the records before it.
@@ -57,6 +62,15 @@ pub trait ResponseWriter: Debug + Send + Sync {
     );
 
     fn finish(&self, body: &mut Vec<u8>, summary: &ResponseSummary<'_>);
+}
+
+/// The size that a response should reach before it is sent. The wait of its poll still limits that.
+#[derive(Clone, Copy, Debug)]
+pub struct MinResponse {
+    /// The bytes of keys, values and headers.
+    pub record_bytes: u64,
+    /// A smaller response is sent when no further record has arrived for this long.
+    pub idle_gap: Duration,
 }
 
 /// What a session knows about a response after its last record.

@@ -39,7 +39,9 @@ pub use bucket::{Bucket, NodeShare};
 pub use caller::{
     AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights, subscribe_rights,
 };
-pub use certificate::{CertificateNames, InvalidMeshHeader, RemoteEnd, der_values};
+pub use certificate::{
+    CertificateNames, InvalidMeshHeader, RemoteEnd, certificate_expiries, certificate_expiry,
+};
 pub use credential::CredentialKind;
 pub use decisions::{DecisionSubject, Decisions};
 pub use explain::{Explanation, RoleEntry, section_header};

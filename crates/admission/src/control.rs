@@ -11,7 +11,6 @@ use sluice_access_rules::{
     InvalidToken, KeyHash, Mode, Rules, TicketKeys, Validity,
 };
 use sluice_config::{ClusterSettings, Config};
-use sluice_kafka::KafkaUsers;
 use sluice_runtime::{Deadline, Tasks};
 use sluice_types::{Clock, IssuerName, Principal, RoleName, Timestamp};
 use tokio::sync::watch;
@@ -140,7 +139,7 @@ impl AccessControl {
     }
 
     /// Returns the credentials of the Kafka users that the rules define.
-    pub fn kafka_users(&self) -> Arc<dyn KafkaUsers> {
+    pub fn kafka_users(&self) -> Arc<KafkaUserFiles> {
         self.kafka_users.clone()
     }
 

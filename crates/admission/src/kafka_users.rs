@@ -15,58 +15,67 @@ const JAAS_PREFIX: &str = "org.apache.kafka.common.security.";
 
 /// The credentials of all Kafka users, as they were last read. `rules_file.rs` has them read
 /// again regularly, so requests never wait for a file.
+///
+/// The first credentials of a definition are used at once. Later ones are used only after
+/// [`accept`](Self::accept), so that a half-written file does not replace credentials that work.
 #[derive(Default)]
-pub(crate) struct KafkaUserFiles(RwLock<HashMap<KafkaUserName, KnownCredentials>>);
+pub struct KafkaUserFiles(RwLock<HashMap<KafkaUserName, KnownCredentials>>);
 
 /// The credentials that were last read from the files of a Kafka user.
 struct KnownCredentials {
     definition: KafkaUser,
-    /// The last ones that could be read.
-    credentials: Option<Arc<KafkaCredentials>>,
-    /// Why the files cannot be read now.
-    error: Option<String>,
+    status: KafkaUserStatus,
+}
+
+/// The credentials of a Kafka user that are in use, and those that its files have now.
+#[derive(Clone, Debug)]
+pub struct KafkaUserStatus {
+    /// `None` if the files could never be read.
+    pub in_use: Option<Arc<KafkaCredentials>>,
+    /// The error names the file that cannot be read.
+    pub in_files: Result<Arc<KafkaCredentials>, String>,
 }
 
 impl KafkaUserFiles {
     /// Reads the files of all Kafka users in the rules, and forgets all others. This blocks.
     pub(crate) fn read(&self, rules: &Rules) {
-        let known = self.0.read();
-        let read = rules.kafka_users().map(|(name, definition)| {
-            let before = known.get(name);
-            let before = before.filter(|before| before.definition == *definition);
-            (
-                name.clone(),
-                KnownCredentials::read(name, definition, before),
-            )
-        });
-        let read: HashMap<_, _> = read.collect();
-        drop(known);
-        *self.0.write() = read;
+        let read = rules
+            .kafka_users()
+            .map(|(name, definition)| (name, definition, read(definition)));
+        // Requests need the lock, so the files are read before it is taken.
+        let read = Vec::from_iter(read);
+        let mut known = self.0.write();
+        let mut before = std::mem::take(&mut *known);
+        for (name, definition, in_files) in read {
+            let in_files = in_files.map(Arc::new);
+            let previous = before
+                .remove(name)
+                .filter(|it| it.definition == *definition);
+            let in_use = previous.and_then(|it| it.status.in_use);
+            let status = KafkaUserStatus {
+                in_use: in_use.or_else(|| in_files.clone().ok()),
+                in_files,
+            };
+            let definition = definition.clone();
+            known.insert(name.clone(), KnownCredentials { definition, status });
+        }
     }
-}
 
-impl KnownCredentials {
-    /// Reads the files of a Kafka user. If that fails, what was known `before` stays valid.
-    fn read(name: &KafkaUserName, definition: &KafkaUser, before: Option<&Self>) -> Self {
-        let (credentials, error) = match read(definition) {
-            Ok(credentials) => (Some(Arc::new(credentials)), None),
-            Err(error) => {
-                let last_good = before.and_then(|before| before.credentials.clone());
-                if before.and_then(|before| before.error.as_ref()) != Some(&error) {
-                    tracing::error!(
-                        kafka_user = %name,
-                        error,
-                        keeps_last = last_good.is_some(),
-                        "the credentials of a kafka user cannot be read"
-                    );
-                }
-                (last_good, Some(error))
-            }
-        };
-        Self {
-            definition: definition.clone(),
-            credentials,
-            error,
+    /// Returns the status of each Kafka user in the rules.
+    pub fn statuses(&self) -> Vec<(KafkaUserName, KafkaUserStatus)> {
+        let known = self.0.read();
+        let statuses = known
+            .iter()
+            .map(|(name, it)| (name.clone(), it.status.clone()));
+        statuses.collect()
+    }
+
+    /// Puts changed credentials of a user in force, unless its files have others by now.
+    pub fn accept(&self, user: &KafkaUserName, credentials: Arc<KafkaCredentials>) {
+        if let Some(known) = self.0.write().get_mut(user)
+            && known.status.in_files.as_ref() == Ok(&credentials)
+        {
+            known.status.in_use = Some(credentials);
         }
     }
 }
@@ -76,7 +85,7 @@ impl KafkaUsers for KafkaUserFiles {
         let known = self.0.read();
         let known = known.get(user);
         let known = known.ok_or("the access file of this node does not define it")?;
-        let credentials = known.credentials.clone();
+        let credentials = known.status.in_use.clone();
         credentials.ok_or_else(|| "this node cannot read its credentials".to_owned())
     }
 }
@@ -147,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_changes_nothing_and_is_reported_only_if_nothing_is_known() {
+    fn a_changed_file_is_used_only_once_it_is_accepted_and_a_missing_one_changes_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("password");
         let text = format!("[kafka.billing]\nusername = \"alice\"\npassword_file = {file:?}");
@@ -166,7 +175,11 @@ mod tests {
         assert!(read_credentials().is_err());
         for password in ["first", "second"] {
             fs::write(&file, password).unwrap();
-            assert_eq!(read_credentials(), password_of(password));
+            assert_eq!(read_credentials(), password_of("first"));
+        }
+        for (accepted, in_use) in [("outdated", "first"), ("second", "second")] {
+            users.accept(&"billing".parse().unwrap(), password_of(accepted).unwrap());
+            assert_eq!(read_credentials(), password_of(in_use));
         }
         fs::remove_file(&file).unwrap();
         assert_eq!(read_credentials(), password_of("second"));

@@ -40,6 +40,7 @@ pub mod webhook;
 
 pub use control::{AccessControl, AccessMode, NotIdentified, StartError};
 pub use credential::{InvalidCredential, RequestCredentials};
+pub use kafka_users::{KafkaUserFiles, KafkaUserStatus};
 pub use limits::{LimitedCaller, RateLimited, RequestLimits};
 pub use metrics::DecisionMetrics;
 pub use rules_file::{QueryCheck, RulesFileError, load_rules};

@@ -186,7 +186,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
-    use sluice_kafka::{KafkaCredentials, KafkaUsers as _};
+    use sluice_kafka::KafkaCredentials;
     use tokio::time::timeout;
 
     use super::*;
@@ -236,7 +236,7 @@ mod tests {
 
     /// Kubernetes replaces the files of a mounted Secret by changing a link beside them.
     #[tokio::test(start_paused = true)]
-    async fn a_replaced_password_of_a_kafka_user_is_used_within_ten_seconds() {
+    async fn a_replaced_password_of_a_kafka_user_is_read_within_ten_seconds() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let link_to = |version: &str| {
@@ -251,7 +251,8 @@ mod tests {
         fs::write(path("access.toml"), text).unwrap();
         let users = watch(&path("access.toml"), &Registry::new()).kafka_users;
         let has_password = |expected: &str| {
-            let known = users.credentials(&"billing".parse().unwrap()).unwrap();
+            let (_, status) = users.statuses().remove(0);
+            let known = status.in_files.unwrap();
             matches!(&*known, KafkaCredentials::Password { password, .. } if password == expected)
         };
         assert!(has_password("first"));

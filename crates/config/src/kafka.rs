@@ -3,23 +3,26 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
+use std::path::PathBuf;
 
 use sluice_types::{AssignmentStrategy, TopicName};
 use toml::Value;
 
 use crate::cluster::name;
+use crate::defaults::{RequestDefaults, is_request_default};
 use crate::error::{ConfigError, ConfigErrors};
 use crate::java_properties;
 use crate::key::{Key, KeyDefault, Kind};
 use crate::section::{SectionParser, section};
-use crate::value::{HostPort, TRAILING_LINE_BREAK, ends_with_line_break, list, trimmed};
+use crate::value::{HostPort, TRAILING_LINE_BREAK, ends_with_line_break, file, list};
 
 section! {
     /// The connection to Kafka.
     ["kafka"]
     pub struct KafkaSettings {
-        /// The brokers to contact first. The variable `KAFKA_BOOTSTRAP_SERVERS` works too.
-        pub bootstrap_servers: Vec<HostPort> = list("one or more hosts with their ports", trimmed)
+        /// The brokers to contact first. The variable `KAFKA_BOOTSTRAP_SERVERS` works too. A
+        /// protocol before a host, such as `PLAINTEXT://`, is ignored: `security.protocol` decides.
+        pub bootstrap_servers: Vec<HostPort> = list("one or more hosts with their ports", broker)
             .such_as("kafka-0:9092,kafka-1:9092")
             .filter(|servers| !servers.is_empty())
             .computed("required", vec!["kafka-0:9092", "kafka-1:9092"])
@@ -35,6 +38,10 @@ section! {
         /// writers.
         pub internal_topic_prefix: TopicName =
             topic_prefix().default(TopicName::DEFAULT_RESERVED_PREFIX),
+        /// A file with `sasl.username`. A change applies without a restart.
+        pub username_file: Option<PathBuf> = file().optional("/etc/sluice/kafka/username"),
+        /// A file with `sasl.password`. A change applies without a restart.
+        pub password_file: Option<PathBuf> = file().optional("/etc/sluice/kafka/password"),
         /// For all Kafka clients.
         pub properties: Properties =
             properties(&[RESERVED_CONSUMER_PROPERTIES, RESERVED_PRODUCER_PROPERTIES]),
@@ -43,6 +50,20 @@ section! {
         /// For producers only. Takes precedence over `[kafka.properties]`.
         pub producer: Properties = properties(&[RESERVED_PRODUCER_PROPERTIES]),
     }
+}
+
+/// Parses the address of a broker. Like Java's clients, it ignores a protocol before it.
+fn broker(value: &Value) -> Option<HostPort> {
+    const PROTOCOLS: [&str; 4] = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
+    let text = value.as_str()?.trim();
+    let address = match text.split_once("://") {
+        None => text,
+        Some((protocol, address)) if PROTOCOLS.contains(&&*protocol.to_ascii_uppercase()) => {
+            address
+        }
+        Some(_) => return None,
+    };
+    address.parse().ok()
 }
 
 fn strategy() -> Kind<AssignmentStrategy> {
@@ -71,7 +92,7 @@ fn properties(reserved: &'static [&[(&str, &str)]]) -> Key<Properties> {
     }
 }
 
-pub(crate) fn parse(section: &mut SectionParser<'_>) -> KafkaSettings {
+pub(crate) fn parse(section: &mut SectionParser<'_>) -> (KafkaSettings, RequestDefaults) {
     let key = "bootstrap_servers";
     let variable = "KAFKA_BOOTSTRAP_SERVERS";
     section.fall_back_to_variable(key, variable);
@@ -82,9 +103,16 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> KafkaSettings {
             format!("is missing: set it, or {variable}, to {allowed}"),
         );
     }
-    let kafka = KafkaSettings::read(section);
+    let mut kafka = KafkaSettings::read(section);
+    let defaults = RequestDefaults::take(section, &mut kafka);
+    for file in kafka.login_files() {
+        if kafka.properties.0.contains_key(file.property) {
+            let allowed = format!("cannot be combined with kafka.properties.{}", file.property);
+            section.add_error(file.key, allowed);
+        }
+    }
     check_login(section, &kafka);
-    kafka
+    (kafka, defaults)
 }
 
 /// librdkafka properties by name. `Debug` shows only the names, because values may be secret.
@@ -117,20 +145,9 @@ pub(crate) const RESERVED_CONSUMER_PROPERTIES: &[(&str, &str)] = &[
         "is set by kafka.assignment_strategy and the session's assignment_strategy",
     ),
     ("client.id", "is set by the session's client_id"),
-    ("isolation.level", "is set by the session's isolation_level"),
-    ("enable.auto.commit", "is set by the session's auto_commit"),
-    ("auto.commit.enable", "is set by the session's auto_commit"),
-    (
-        "auto.commit.interval.ms",
-        "is set by the session's auto_commit_interval_ms",
-    ),
     (
         "enable.auto.offset.store",
         "must stay off: a fetched record is not delivered yet",
-    ),
-    (
-        "auto.offset.reset",
-        "is set by the session's auto_offset_reset",
     ),
     (
         "enable.partition.eof",
@@ -144,7 +161,6 @@ pub(crate) const RESERVED_CONSUMER_PROPERTIES: &[(&str, &str)] = &[
         "offset.store.method",
         "must stay broker: other nodes must find the offsets",
     ),
-    ("max.poll.records", "is set by the max_records of each poll"),
 ];
 
 /// The producer properties that Sluice sets itself, each with the reason why a configuration may
@@ -164,8 +180,6 @@ pub(crate) const RESERVED_PRODUCER_PROPERTIES: &[(&str, &str)] = &[
         "enable.idempotence",
         "must stay on: a retry must not write a record twice",
     ),
-    ("compression.codec", "is set by the request's compression"),
-    ("compression.type", "is set by the request's compression"),
     (
         "transactional.id",
         "would let the producers fence each other",
@@ -182,7 +196,30 @@ const FILE_PROPERTIES: [&str; 6] = [
     "ssl.keystore.location",
 ];
 
+/// A file that holds the value of a property.
+struct LoginFile<'a> {
+    /// The key of `[kafka]` that names the file.
+    key: &'static str,
+    property: &'static str,
+    path: &'a PathBuf,
+}
+
 impl KafkaSettings {
+    fn login_files(&self) -> impl Iterator<Item = LoginFile<'_>> {
+        let files = [
+            ("username_file", "sasl.username", &self.username_file),
+            ("password_file", "sasl.password", &self.password_file),
+        ];
+        files.into_iter().filter_map(|(key, property, path)| {
+            let path = path.as_ref()?;
+            Some(LoginFile {
+                key,
+                property,
+                path,
+            })
+        })
+    }
+
     /// Returns the bootstrap servers in librdkafka's format.
     pub fn bootstrap_list(&self) -> String {
         let servers: Vec<String> = self
@@ -198,6 +235,10 @@ impl KafkaSettings {
         sluice_kafka::Config {
             bootstrap_servers: self.bootstrap_list(),
             properties: self.properties.0.clone(),
+            property_files: self
+                .login_files()
+                .map(|file| (file.property.to_owned(), file.path.clone()))
+                .collect(),
             consumer_properties: self.consumer.0.clone(),
             ..sluice_kafka::Config::default()
         }
@@ -230,7 +271,12 @@ impl KafkaSettings {
                 ))
             })
         });
-        let missing: Vec<ConfigError> = files.collect();
+        let login_files = self.login_files().filter_map(|file| {
+            let error = fs::metadata(file.path).err()?;
+            let reason = format!("{} cannot be read: {error}", file.path.display());
+            Some(ConfigError::new(format!("kafka.{}", file.key), reason))
+        });
+        let missing: Vec<ConfigError> = files.chain(login_files).collect();
         if missing.is_empty() {
             Ok(())
         } else {
@@ -279,6 +325,9 @@ fn read_properties(
 /// Checks the name and the value of a property.
 fn check_text(name: &str, text: Option<&str>) -> Result<(), String> {
     let text = text.ok_or("must be a string, a number or a boolean")?;
+    if is_request_default(name) {
+        return Ok(());
+    }
     if let Some(remedy) = java_properties::remedy(name) {
         return Err(format!("belongs to Java clients: {remedy}"));
     }
@@ -294,6 +343,10 @@ fn check_login(section: &mut SectionParser<'_>, kafka: &KafkaSettings) {
     for (key, own) in kafka.property_sections() {
         let mut all = kafka.properties.0.clone();
         all.extend(own.0.clone());
+        // The files may exist only on another machine, so they are not read here.
+        for file in kafka.login_files() {
+            all.insert(file.property.to_owned(), file.key.to_owned());
+        }
         if let Err(invalid) = sluice_kafka::check_login(&all) {
             section.add_error(&format!("{key}.{}", invalid.name), invalid.reason);
             return;

@@ -20,6 +20,7 @@ mod admin;
 mod audit;
 mod cluster;
 mod cors;
+mod defaults;
 mod drain;
 mod error;
 mod http;
@@ -47,6 +48,7 @@ pub use admin::AdminSettings;
 pub use audit::{AuditSettings, AuditTarget};
 pub use cluster::ClusterSettings;
 pub use cors::CorsSettings;
+pub use defaults::RequestDefaults;
 pub use drain::DrainSettings;
 pub use error::{ConfigError, ConfigErrors};
 pub use http::HttpSettings;
@@ -89,6 +91,8 @@ pub struct Config {
     pub cluster: ClusterSettings,
     /// The connection to Kafka.
     pub kafka: KafkaSettings,
+    /// The properties of `[kafka]` that are defaults for requests.
+    pub defaults: RequestDefaults,
     /// The schema registry, if there is one.
     pub schema_registry: Option<SchemaRegistryConfig>,
     /// The API of Confluent's REST Proxy.
@@ -194,6 +198,7 @@ impl Config {
             cluster_migration,
         };
         let limits = parser.parse(LimitSettings::SECTION, limits::parse);
+        let (kafka, defaults) = parser.parse(KafkaSettings::SECTION, kafka::parse);
         let config = Self {
             http: parser.parse(HttpSettings::SECTION, HttpSettings::read),
             cors: parser.parse(CorsSettings::SECTION, CorsSettings::read),
@@ -204,7 +209,8 @@ impl Config {
                 cluster::parse(section, tls.identifies_nodes())
             }),
             tls,
-            kafka: parser.parse(KafkaSettings::SECTION, kafka::parse),
+            kafka,
+            defaults,
             schema_registry: parser.parse(SchemaRegistryKeys::SECTION, |section| {
                 schema_registry::parse(section, &limits)
             }),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sluice_types::RestServer;
+use sluice_types::{OffsetReset, RestServer};
 
 use crate::key::Kind;
 use crate::section::section;
@@ -14,7 +14,8 @@ section! {
     ["rest_proxy"]
     pub struct RestProxySettings {
         /// The server that your clients were written for. It decides whether a commit adds 1 to its
-        /// offsets. With `karapace`, keys are partitioned by CRC32 instead of murmur2.
+        /// offsets, and brings that server's [defaults](../guides/migrate.md#say-which-server-you-replace).
+        /// With `karapace`, keys are partitioned by CRC32 instead of murmur2.
         pub replaces: RestServer = one_of([
             ("confluent", RestServer::Confluent),
             ("strimzi", RestServer::Strimzi),
@@ -26,6 +27,9 @@ section! {
         pub default_api: bool = boolean().default(false),
         /// How long a consumer instance lives without a request.
         pub instance_timeout: Duration = duration("1s"..="1h").default("5min"),
+        /// How long a poll waits for records if neither it nor its instance has a timeout.
+        pub poll_timeout: Option<Duration> =
+            duration("0s"..="5min").computed("that of the server in `replaces`", "1s"),
         /// Whether the response to a chunked produce request of version 3 is streamed while the
         /// request arrives. Turn it on only if every proxy in front supports full-duplex HTTP/1.1:
         /// Traefik, and Caddy without `enable_full_duplex`, drop records.
@@ -33,6 +37,26 @@ section! {
         /// The prefix of each instance's `base_uri`. By default it is derived from `Host` and from
         /// the forwarding headers of `http.trusted_proxies`.
         pub base_url: Option<String> = base_url().optional("https://gateway.example/kafka"),
+    }
+}
+
+impl RestProxySettings {
+    /// Returns `poll_timeout`, or what applies if it is not set.
+    pub fn effective_poll_timeout(&self) -> Duration {
+        self.poll_timeout.unwrap_or(match self.replaces {
+            RestServer::Confluent => Duration::from_secs(1),
+            RestServer::Strimzi => Duration::from_millis(100),
+            RestServer::Karapace => Duration::from_secs(11),
+        })
+    }
+
+    /// Returns where the consumers of the replaced server start if nothing else is set. For Strimzi's
+    /// bridge, this is the setting in the file that it ships with.
+    pub fn default_offset_reset(&self) -> OffsetReset {
+        match self.replaces {
+            RestServer::Confluent => OffsetReset::Latest,
+            RestServer::Strimzi | RestServer::Karapace => OffsetReset::Earliest,
+        }
     }
 }
 

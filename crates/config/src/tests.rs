@@ -146,10 +146,10 @@ fn properties_are_passed_on_under_their_own_names() {
 #[test]
 fn properties_that_sluice_owns_are_refused_with_the_reason() {
     let file = "[kafka.properties]\n\"group.id\" = 'g'\n[kafka.consumer]\n\
-                \"enable.auto.commit\" = true\n[kafka.producer]\nacks = 1\n";
+                \"enable.auto.offset.store\" = true\n[kafka.producer]\nacks = 1\n";
     let errors = parse_errors(file, &[KAFKA]);
     assert!(errors.contains("kafka.properties.group.id: may not be set"));
-    assert!(errors.contains("kafka.consumer.enable.auto.commit: may not be set"));
+    assert!(errors.contains("kafka.consumer.enable.auto.offset.store: may not be set"));
     assert!(errors.contains("kafka.producer.acks: may not be set"));
     assert_eq!(errors.lines().count(), 3, "{errors}");
 }

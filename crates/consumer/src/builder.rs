@@ -325,6 +325,7 @@ impl ConsumerBuilder {
             bootstrap_servers: self.bootstrap_servers.clone(),
             properties: BTreeMap::new(),
             consumer_properties: properties,
+            property_files: Default::default(),
             max_kafka_accounts: 0,
             close_timeout: CLOSE_TIMEOUT,
             schema_registry: None,

@@ -508,7 +508,7 @@ pub struct ApiPartitions(pub Partitions);
 
 choice! {
     /// How batches of records are compressed.
-    pub ApiCompression(Compression) as "Compression" default "none" {
+    pub ApiCompression(Compression) as "Compression" {
         None = "none", Gzip = "gzip", Snappy = "snappy", Lz4 = "lz4", Zstd = "zstd",
     }
 }

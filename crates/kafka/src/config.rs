@@ -1,6 +1,7 @@
 //! Defines the configuration of the Kafka clients.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use sluice_formats::SchemaRegistryConfig;
@@ -11,6 +12,8 @@ pub struct Config {
     pub bootstrap_servers: String,
     /// librdkafka properties for all clients. They override Sluice's own settings.
     pub properties: BTreeMap<String, String>,
+    /// Further properties for all clients, each with the file that holds its value.
+    pub property_files: BTreeMap<String, PathBuf>,
     /// librdkafka properties for consumers. They override `properties`.
     pub consumer_properties: BTreeMap<String, String>,
     /// The maximum number of Kafka users and principals that have Kafka clients of their own at the

@@ -50,7 +50,8 @@ impl Kafka {
     /// configured, call this within a tokio runtime: requests to the schema registry run on it.
     ///
     /// # Errors
-    /// [`Error::Internal`]: librdkafka refuses a property, threads cannot be started, or an address
+    /// [`Error::Internal`]: a file with credentials cannot be read, librdkafka refuses a property,
+    /// threads cannot be started, or an address
     /// or a certificate of the schema registry is not valid.
     pub fn start(
         config: Config,
@@ -186,7 +187,7 @@ impl Kafka {
     /// Moves all clients of this cluster away from brokers that the controller has fenced, until the
     /// future is dropped. [`check`](Self::check) must be called regularly meanwhile.
     pub fn watch_brokers(&self) -> impl Future<Output = ()> + Send + use<> {
-        let cluster = self.accounts.own().cluster.clone();
+        let cluster = self.accounts.own().current_cluster.clone();
         BrokerWatch::new(cluster, self.fenced_brokers.clone()).run()
     }
 
@@ -201,7 +202,7 @@ impl Kafka {
     /// # Errors
     /// [`Error::KafkaUnavailable`].
     pub async fn check_new_connection(&self) -> Result<(), Error> {
-        let brokers = self.accounts.own().cluster.checked_brokers();
+        let brokers = self.accounts.own().cluster().checked_brokers();
         if brokers.is_empty() {
             return Ok(());
         }
@@ -216,7 +217,7 @@ impl Kafka {
     /// # Errors
     /// [`Error::FeatureMissing`].
     pub fn require(&self, feature: Feature) -> Result<(), Error> {
-        feature.require(self.accounts.own().cluster.native())
+        feature.require(self.accounts.own().cluster().native())
     }
 
     /// Refuses a request that needs a broker, while none can be reached. Sessions and producers
@@ -281,7 +282,7 @@ impl Kafka {
     ) -> Result<T, Error> {
         let account = self.accounts.get(identity).await?;
         let blocking = account.blocking.clone();
-        Ok(blocking.run(move || request(&account.cluster)).await?)
+        Ok(blocking.run(move || request(&account.cluster())).await?)
     }
 
     /// Refreshes the cached topic ids in the background, if they are due.
@@ -300,7 +301,7 @@ impl Kafka {
     /// It does not use the [`BlockingPool`]: requests that Kafka does not respond may occupy all
     /// threads of that pool.
     fn probe(&self, timeout: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let cluster = self.accounts.own().cluster.clone();
+        let cluster = self.accounts.own().cluster();
         async move {
             let others = any_broker_responds(cluster.clone(), timeout / 2);
             let asking = spawn_blocking(move || cluster.check_broker(timeout));
@@ -417,7 +418,7 @@ mod tests {
         brokers.broker_down(2).unwrap();
         kafka.probe(Duration::from_secs(30)).await.unwrap();
         brokers.broker_up(2).unwrap();
-        while kafka.accounts.own().cluster.checked_brokers().len() < 2 {
+        while kafka.accounts.own().cluster().checked_brokers().len() < 2 {
             kafka.probe(SLOW_PROBE_TIMEOUT).await.unwrap();
         }
         let forever = Duration::from_secs(60);

@@ -35,9 +35,9 @@ mod sample_broker;
 use sluice_librdkafka as _;
 
 pub use client::{
-    Feature, InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers, SeekTarget, check_login,
-    check_property, consumer_bytes, consumer_count, exit_without_cleanup, limit_consumer_memory,
-    limit_descriptors, limit_retained_memory,
+    Feature, InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers, NodeCredentials,
+    SeekTarget, check_login, check_property, consumer_bytes, consumer_count, exit_without_cleanup,
+    limit_consumer_memory, limit_descriptors, limit_retained_memory,
 };
 pub use config::Config;
 pub use error::Error;

@@ -100,6 +100,8 @@ pub enum AlertKind {
     IssuerUnreachable,
     CertificateExpires,
     CertificateRejected,
+    KafkaCertificateExpires,
+    KafkaCredentialsRejected,
     AuditIncomplete,
 
     #[serde(other)]

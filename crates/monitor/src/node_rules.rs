@@ -226,17 +226,34 @@ fn of_state(snapshot: &NodeSnapshot, time: Timestamp) -> Vec<Alert> {
         found.push(warning(AlertKind::CertificateRejected, detail));
     }
     for (port, expiry) in &snapshot.certificate_expiry {
-        let left = *expiry as f64 - time.as_millis() as f64 / 1_000.0;
-        if left < CERTIFICATE_WARNING_SECONDS {
-            let when = match Duration::try_from_secs_f64(left) {
-                Ok(left) => format!("expires in {}", rounded(left)),
-                Err(_) => "has expired".to_owned(),
-            };
+        if let Some(when) = imminent_expiry(*expiry as f64, time) {
             let detail = format!("The certificate of the {port} port {when}.");
             found.push(critical(AlertKind::CertificateExpires, detail));
         }
     }
+    for owner in &snapshot.rejected_kafka_credentials {
+        let detail = format!("The files with the credentials of {owner} cannot be used.");
+        found.push(warning(AlertKind::KafkaCredentialsRejected, detail));
+    }
+    for (owner, expiry) in &snapshot.kafka_certificate_expiry {
+        if let Some(when) = imminent_expiry(expiry.as_millis() as f64 / 1_000.0, time) {
+            let detail = format!("The certificate of {owner} {when}.");
+            found.push(critical(AlertKind::KafkaCertificateExpires, detail));
+        }
+    }
     found
+}
+
+/// Returns the end of a sentence about a certificate, unless it is valid for long enough.
+fn imminent_expiry(expiry_seconds: f64, now: Timestamp) -> Option<String> {
+    let left = expiry_seconds - now.as_millis() as f64 / 1_000.0;
+    if left >= CERTIFICATE_WARNING_SECONDS {
+        return None;
+    }
+    Some(match Duration::try_from_secs_f64(left) {
+        Ok(left) => format!("expires in {}", rounded(left)),
+        Err(_) => "has expired".to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -298,6 +315,8 @@ mod tests {
         check(PushFailing, 0, 1, |node, value| node.failing_pushes = names(value));
         check(IssuerUnreachable, 0, 1, |node, value| node.unreachable_issuers = names(value));
         check(CertificateRejected, 0, 1, |node, value| node.rejected_certificates = names(value));
+        check(KafkaCertificateExpires, 700_000, 600_000, |node, value| node.kafka_certificate_expiry = [("ca".to_owned(), Timestamp::from_millis(value as i64 * 1_000))].into());
+        check(KafkaCredentialsRejected, 0, 1, |node, value| node.rejected_kafka_credentials = names(value));
         check(NodeDead, 0, 1, |node, value| node.cluster.dead_nodes = names(value));
     }
 

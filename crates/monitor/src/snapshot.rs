@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sluice_actors::SessionTotals;
 use sluice_kafka::ProducerTotals;
 use sluice_raft::agent::ClusterCondition;
-use sluice_types::{NodeName, QueueName};
+use sluice_types::{NodeName, QueueName, Timestamp};
 
 /// The state of a node at one time. Counts of events are totals since the process started. The default
 /// is a healthy node that has done nothing.
@@ -44,6 +44,10 @@ pub struct NodeSnapshot {
     pub certificate_expiry: BTreeMap<String, u64>,
     /// The ports whose new certificate files cannot be used.
     pub rejected_certificates: Vec<String>,
+    /// By a phrase that names the owner of the certificate.
+    pub kafka_certificate_expiry: BTreeMap<String, Timestamp>,
+    /// The same phrases, for the owners whose files with credentials for Kafka cannot be used.
+    pub rejected_kafka_credentials: Vec<String>,
 }
 
 /// The numbers of requests that got an error, except readiness probes.

@@ -1,15 +1,17 @@
 //! Creates the parts of a node that know no HTTP, and connects them.
 //!
 //! ```text
-//! start.rs         creates the parts
-//! tasks.rs         starts their background tasks
-//! guarded.rs       the parts that can use every topic, behind a check of the caller's rights
-//! request_log.rs   the results of asynchronous produce requests
+//! start.rs              creates the parts
+//! tasks.rs              starts their background tasks
+//! guarded.rs            the parts that can use every topic, behind a check of the caller's rights
+//! kafka_credentials.rs  puts changed certificates and passwords for Kafka in force
+//! request_log.rs        the results of asynchronous produce requests
 //! ```
 
 #![forbid(unsafe_code)]
 
 mod guarded;
+mod kafka_credentials;
 pub mod request_log;
 mod start;
 mod tasks;
@@ -30,6 +32,7 @@ use sluice_runtime::{ResponseBudget, Tasks};
 use sluice_types::Clock;
 
 pub use guarded::Guarded;
+pub use kafka_credentials::{CredentialOwner, KafkaCredentialsWatch};
 use request_log::RequestLog;
 pub use start::{ServiceLimits, ServiceParts, StartError};
 
@@ -57,6 +60,7 @@ pub struct Services {
     pub monitor: Arc<Monitor>,
 
     pub kafka: Arc<Kafka>,
+    pub kafka_credentials: Arc<KafkaCredentialsWatch>,
     /// The memory for responses that are being sent.
     pub response_budget: ResponseBudget,
     /// All sessions of the cluster, wherever they run.

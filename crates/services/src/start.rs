@@ -19,7 +19,7 @@ use sluice_streams::{StreamsConfig, TopicStreams};
 use sluice_types::Clock;
 
 use crate::request_log::RequestLog;
-use crate::{Guarded, Services};
+use crate::{Guarded, KafkaCredentialsWatch, Services};
 
 /// How long closing a Kafka consumer may take before the node stops waiting.
 pub(crate) const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,6 +75,8 @@ impl Services {
         let identity = parts.member.identity();
         let kafka = Kafka::start(parts.kafka_config(), parts.access.kafka_users(), metrics)
             .map_err(StartError::Sessions)?;
+        let kafka_credentials =
+            KafkaCredentialsWatch::register(kafka.clone(), parts.access.kafka_users(), metrics)?;
         let response_budget = ResponseBudget::new(config.limits.inflight_response_bytes);
         let (sessions, ownership) = parts.start_sessions(&kafka, &response_budget)?;
         let queues = ClusterQueues::new(
@@ -129,6 +131,7 @@ impl Services {
             identity,
             monitor,
             kafka,
+            kafka_credentials,
             response_budget,
             ownership,
             sessions,

@@ -9,16 +9,18 @@
 //! raft_membership, node_agent,   cluster/   keeps the node in its cluster
 //!   incarnations
 //! handovers, select_topics       here       moves sessions away; follows their topic selectors
+//! session_certificates           here       reopens sessions whose certificates for Kafka were replaced
 //! transaction_recovery           here       ends the open transactions of dead nodes
 //! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
 //! push                           here       sends the messages of queues to their URLs
 //! count_peers                    here       reads `cluster.peers` again, for the monitor
 //! watchdog                       here       notices threads that are blocked
 //! broker_watch                   here       moves all Kafka clients away from fenced brokers
+//! kafka_credentials              here       reloads the certificates and passwords for Kafka
 //! kafka_health                   here       checks whether Kafka is reachable
 //! monitor                        here       measures for operators
 //! ```
-//! The last three are started again if they fail. If another one fails, the process exits, and the
+//! The last four are started again if they fail. If another one fails, the process exits, and the
 //! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
 //! tokens, end with it and are not in this list.
 //!
@@ -51,6 +53,8 @@ impl Services {
         self.control.enter(|| self.watch_health(bootstrap));
         let kafka = self.kafka.clone();
         tasks.spawn_restarting("broker_watch", move || kafka.watch_brokers());
+        let credentials = self.kafka_credentials.clone();
+        tasks.spawn_restarting("kafka_credentials", move || credentials.clone().run());
 
         let monitor = self.monitor.clone();
         let configured = contacts.clone();
@@ -69,6 +73,10 @@ impl Services {
             async move { ownership.abandon(deadline).await }
         });
         tasks.spawn("select_topics", self.ownership.clone().follow_selectors());
+        tasks.spawn(
+            "session_certificates",
+            self.ownership.clone().renew_certificates(),
+        );
         if let Some(RaftMembership { agent, .. }) = self.member.membership() {
             let moves = agent.requested_moves();
             tasks.spawn(

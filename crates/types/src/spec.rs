@@ -99,6 +99,8 @@ pub struct RestInstance {
     /// How long a poll waits if it names no timeout.
     pub wait_ms: u64,
     pub max_records: u32,
+    /// `fetch.min.bytes`: a poll with fewer bytes of keys, values and headers waits for more records.
+    pub min_bytes: u32,
     /// A value that differs in each request that creates an instance. So a second one with the same
     /// name is refused, while a second attempt of the same request finds its session.
     pub request: Uuid,

@@ -79,6 +79,13 @@
 {{- with $values.kafka.assignmentStrategy -}}
 {{- $_ := set $kafka "assignment_strategy" . -}}
 {{- end -}}
+{{- /* Unlike variables, files follow the changes of their Secret. */ -}}
+{{- if $values.kafka.sasl.existingSecret -}}
+{{- $_ := set $kafka "password_file" "/etc/sluice/kafka-sasl/password" -}}
+{{- if not $values.kafka.sasl.username -}}
+{{- $_ := set $kafka "username_file" "/etc/sluice/kafka-sasl/username" -}}
+{{- end -}}
+{{- end -}}
 {{- $registry := dict -}}
 {{- with $values.schemaRegistry -}}
 {{- if .url -}}

@@ -79,23 +79,9 @@ spec:
             fieldRef:
               fieldPath: metadata.labels['topology.kubernetes.io/zone']
         {{- end }}
-        {{- with $kafka.sasl }}
-        {{- if .existingSecret }}
+        {{- if and $kafka.sasl.existingSecret $kafka.sasl.username }}
         - name: {{ include "sluice.propertyVariable" "sasl.username" }}
-          {{- if .username }}
-          value: {{ .username | quote }}
-          {{- else }}
-          valueFrom:
-            secretKeyRef:
-              name: {{ .existingSecret }}
-              key: {{ .usernameKey }}
-          {{- end }}
-        - name: {{ include "sluice.propertyVariable" "sasl.password" }}
-          valueFrom:
-            secretKeyRef:
-              name: {{ .existingSecret }}
-              key: {{ .passwordKey }}
-        {{- end }}
+          value: {{ $kafka.sasl.username | quote }}
         {{- end }}
         {{- range $property, $secret := $kafka.secretProperties }}
         - name: {{ include "sluice.propertyVariable" $property }}
@@ -168,6 +154,9 @@ spec:
         {{- range $volume, $_ := include "sluice.tlsVolumes" . | fromJson }}
         - {name: tls-{{ $volume }}, mountPath: /etc/sluice/tls/{{ $volume }}, readOnly: true}
         {{- end }}
+        {{- if $kafka.sasl.existingSecret }}
+        - {name: kafka-sasl, mountPath: /etc/sluice/kafka-sasl, readOnly: true}
+        {{- end }}
         {{- with $kafka.tls }}
         {{- if .caSecret }}
         - {name: kafka-ca, mountPath: /etc/sluice/kafka-ca, readOnly: true}
@@ -235,6 +224,19 @@ spec:
         name: {{ default (printf "%s-access" $name) .existingConfigMap }}
         items:
           - {key: {{ .key }}, path: access.toml}
+    {{- end }}
+    {{- end }}
+    {{- with $kafka.sasl }}
+    {{- if .existingSecret }}
+    - name: kafka-sasl
+      secret:
+        secretName: {{ .existingSecret }}
+        defaultMode: 0440
+        items:
+          - {key: {{ .passwordKey }}, path: password}
+          {{- if not .username }}
+          - {key: {{ .usernameKey }}, path: username}
+          {{- end }}
     {{- end }}
     {{- end }}
     {{- with $kafka.tls }}

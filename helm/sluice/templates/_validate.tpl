@@ -72,7 +72,7 @@ explanation. All errors are reported together, one sentence each.
 {{- end -}}
 {{- $servers := include "sluice.bootstrapServers" . | fromJsonArray -}}
 {{- range $servers -}}
-{{- $texts = append $texts (list "kafka.bootstrapServers" . (printf "^([A-Za-z0-9._-]+|\\[[0-9a-fA-F:.]+\\]):%s$" $port) "a host with its port, such as kafka-0.kafka:9092") -}}
+{{- $texts = append $texts (list "kafka.bootstrapServers" . (printf "^((?i:(SASL_)?(PLAINTEXT|SSL))://)?([A-Za-z0-9._-]+|\\[[0-9a-fA-F:.]+\\]):%s$" $port) "a host with its port, such as kafka-0.kafka:9092") -}}
 {{- end -}}
 {{- range $values.access.webhookSecrets -}}
 {{- $texts = append $texts (list "access.webhookSecrets" . $object $anObject) -}}
@@ -372,23 +372,15 @@ consumer:
   group.remote.assignor: "belongs to the new group protocol, which sessions do not use"
   partition.assignment.strategy: "is set by kafka.assignment_strategy and the session's assignment_strategy"
   client.id: "is set by the session's client_id"
-  isolation.level: "is set by the session's isolation_level"
-  enable.auto.commit: "is set by the session's auto_commit"
-  auto.commit.enable: "is set by the session's auto_commit"
-  auto.commit.interval.ms: "is set by the session's auto_commit_interval_ms"
   enable.auto.offset.store: "must stay off: a fetched record is not delivered yet"
-  auto.offset.reset: "is set by the session's auto_offset_reset"
   enable.partition.eof: "must stay off: Sluice does not use this event"
   allow.auto.create.topics: "must stay off: a consumer must not create topics"
   offset.store.method: "must stay broker: other nodes must find the offsets"
-  max.poll.records: "is set by the max_records of each poll"
 producer:
   bootstrap.servers: "is set by kafka.bootstrap_servers"
   metadata.broker.list: "is set by kafka.bootstrap_servers"
   acks: "must stay all: a response confirms that all in-sync replicas have the record"
   request.required.acks: "must stay all: a response confirms that all in-sync replicas have the record"
   enable.idempotence: "must stay on: a retry must not write a record twice"
-  compression.codec: "is set by the request's compression"
-  compression.type: "is set by the request's compression"
   transactional.id: "would let the producers fence each other"
 {{- end -}}

@@ -70,11 +70,13 @@ tests:
         template: configmap.yaml
       - matchRegex: {path: 'data["sluice.toml"]', pattern: '"ssl\.key\.location" = "/etc/sluice/kafka-client/tls\.key"'}
         template: configmap.yaml
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: 'password_file"? = "/etc/sluice/kafka-sasl/password"'}
+        template: configmap.yaml
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: 'username_file"? = "/etc/sluice/kafka-sasl/username"'}
+        template: configmap.yaml
       - contains:
-          path: spec.template.spec.containers[0].env
-          content:
-            name: SLUICE_KAFKA__PROPERTIES__SASL_PASSWORD
-            valueFrom: {secretKeyRef: {name: kafka-user, key: password}}
+          path: spec.template.spec.containers[0].volumeMounts
+          content: {name: kafka-sasl, mountPath: /etc/sluice/kafka-sasl, readOnly: true}
         template: statefulset.yaml
       - contains:
           path: spec.template.spec.volumes
@@ -108,10 +110,14 @@ tests:
           content: {name: SLUICE_KAFKA__PROPERTIES__SASL_USERNAME, value: orders-reader}
         template: statefulset.yaml
       - contains:
-          path: spec.template.spec.containers[0].env
+          path: spec.template.spec.volumes
           content:
-            name: SLUICE_KAFKA__PROPERTIES__SASL_PASSWORD
-            valueFrom: {secretKeyRef: {name: orders-reader, key: password}}
+            name: kafka-sasl
+            secret:
+              secretName: orders-reader
+              defaultMode: 0440
+              items:
+                - {key: password, path: password}
         template: statefulset.yaml
       - contains:
           path: spec.template.spec.volumes

@@ -27,6 +27,8 @@ fn take(state: &AppState, ports: &ConnectionMetrics, tls: &TlsMetrics) -> NodeSn
     let mut unreachable = state.monitor.registry().nodes();
     unreachable
         .retain(|node| node.state != NodeState::Dead && state.peers.is_unreachable(&node.id));
+    let kafka_expiries = state.kafka_credentials.expiries().into_iter();
+    let rejected_for_kafka = state.kafka_credentials.rejected();
     NodeSnapshot {
         cluster: cluster.unwrap_or_default(),
         producers: state.guarded.producer_totals(),
@@ -47,6 +49,10 @@ fn take(state: &AppState, ports: &ConnectionMetrics, tls: &TlsMetrics) -> NodeSn
         dropped_audit_lines: state.access.audit.dropped_lines(),
         certificate_expiry: tls.expiry_by_port(),
         rejected_certificates: tls.ports_with_rejected_files(),
+        kafka_certificate_expiry: kafka_expiries
+            .map(|(owner, expiry)| (owner.to_string(), expiry))
+            .collect(),
+        rejected_kafka_credentials: rejected_for_kafka.iter().map(ToString::to_string).collect(),
     }
 }
 

@@ -1,13 +1,15 @@
 //! Tests who may do what, and how connections are secured.
 //!
 //! ```text
-//! credentials.rs  how clients authenticate their requests
-//! rules/          Sluice's own access control
-//! kafka_acls/     a Kafka that requires a login and checks ACLs
-//! tls.rs          TLS on the ports of a node and between nodes
+//! credentials.rs    how clients authenticate their requests
+//! rules/            Sluice's own access control
+//! kafka_acls/       a Kafka that requires a login and checks ACLs
+//! kafka_renewal.rs  certificates, CAs and passwords for Kafka that change
+//! tls.rs            TLS on the ports of a node and between nodes
 //! ```
 
 mod credentials;
 pub(crate) mod kafka_acls;
+mod kafka_renewal;
 mod rules;
 mod tls;

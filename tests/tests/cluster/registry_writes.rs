@@ -146,6 +146,7 @@ impl RegistryWriteFixture {
             bootstrap_servers: kafka.bootstrap().to_owned(),
             properties: [].into(),
             consumer_properties: [].into(),
+            property_files: Default::default(),
             max_kafka_accounts: 0,
             close_timeout: Duration::from_secs(5),
             schema_registry: None,

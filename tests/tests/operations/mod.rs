@@ -17,6 +17,7 @@ mod other_kafkas;
 mod probes;
 mod readme;
 mod repair;
+mod topic_churn;
 mod traces;
 
 use std::time::Duration;

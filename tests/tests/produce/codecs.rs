@@ -1,5 +1,6 @@
 //! Tests compression, as the broker stores it on disk.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::{TestKafka, TestNode};
 
@@ -42,4 +43,32 @@ async fn each_codec_is_what_the_broker_stores_and_what_readers_understand() {
             .iter()
             .all(|codec| *codec == "none")
     );
+
+    let node = TestNode::builder().kafka(&kafka);
+    let node = node.env("SLUICE_KAFKA__PRODUCER__COMPRESSION_TYPE", "lz4");
+    let node = node.start().await;
+    let value = "a".repeat(1_000);
+    let topic = create_topic(&kafka, 1).await;
+    let one_record = json!({"records": [{"value": value}]});
+    let with_topic = json!({"topic": topic, "value": value});
+    let produce = format!("/api/topics/{topic}/produce");
+    for (path, body, codec) in [
+        (&*produce, &one_record, "lz4"),
+        (&format!("{produce}?compression=none"), &one_record, "none"),
+        (&format!("/api/topics/{topic}/ingest"), &one_record, "lz4"),
+        (&format!("/topics/{topic}"), &one_record, "lz4"),
+        ("/produce", &with_topic, "lz4"),
+        (
+            "/api/transactions",
+            &json!({"records": [with_topic]}),
+            "lz4",
+        ),
+    ] {
+        let before = kafka.codecs(&topic, 0).unwrap().len();
+        node.client()
+            .call(Method::POST, path, body)
+            .await
+            .expect(200);
+        assert_eq!(kafka.codecs(&topic, 0).unwrap()[before], codec, "{path}");
+    }
 }

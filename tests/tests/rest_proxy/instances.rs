@@ -391,3 +391,49 @@ async fn an_instance_keeps_its_uncommitted_position_while_topics_come_and_go() {
     let committed = kept.kafka().committed(&instance.group, kept.name()).await;
     assert_eq!(committed.unwrap(), [(0, 3)].into());
 }
+
+#[tokio::test]
+async fn an_instance_seeks_to_a_time() {
+    let topic = TestTopic::create(1).await;
+    let record = |value: &str, millis| TestRecord::value(value).timestamp(millis);
+    let records = [record("a", 1_000), record("b", 2_000), record("c", 2_500)];
+    topic.produce(records).await;
+    let instance = Instance::create(topic.client(), json!({})).await;
+    instance.subscribe(&[topic.name()]).await;
+    let seek = async |time: Value| {
+        let position = json!({"topic": topic.name(), "partition": 0, "timestamp": time});
+        instance
+            .post("/positions", json!({"timestamps": [position]}))
+            .await
+    };
+    seek(json!("1970-01-01T00:00:02.100Z")).await.expect(204);
+    assert_eq!(instance.read_values(1).await, json!(["c"]));
+    seek(json!(2)).await.expect(204);
+    assert_eq!(instance.read_values(2).await, json!(["b", "c"]));
+    let in_milliseconds = json!(1_800_000_000_000_u64);
+    expect_error(seek(in_milliseconds).await, 422, 422);
+}
+
+#[tokio::test]
+async fn a_poll_waits_for_the_minimum_of_bytes_until_its_time_is_over() {
+    let topic = TestTopic::create(1).await;
+    let settings = json!({"fetch.min.bytes": 10, "consumer.request.timeout.ms": 60_000});
+    let instance = Instance::create(topic.client(), settings).await;
+    instance.subscribe(&[topic.name()]).await;
+    let poll = async |timeout_ms: u32| {
+        let polled = instance
+            .get(&format!("/records?timeout={timeout_ms}"))
+            .await;
+        polled.expect(200).json.as_array().unwrap().len()
+    };
+    write(topic.kafka(), topic.name(), &["small"]).await;
+    eventually(DEADLINE, "the time is over", async || poll(500).await == 1).await;
+
+    let writing = async {
+        for value in ["one", "two", "three"] {
+            write(topic.kafka(), topic.name(), &[value]).await;
+        }
+    };
+    let (count, ()) = tokio::join!(poll(60_000), writing);
+    assert_eq!(count, 3);
+}

@@ -1,6 +1,7 @@
 //! Tests the API of Confluent's REST Proxy. `tests/checks/check-rest-clients` runs real clients, and
 //! `access/rules/every_route.rs` checks the rights.
 
+mod defaults;
 mod instances;
 mod produce;
 mod products;

@@ -231,7 +231,7 @@ impl SessionActor {
             return summary;
         }
         if let Some(poll) = self.polls.current_mut()
-            && let Some(idle_gap) = poll.kind().idle_gap()
+            && let Some(idle_gap) = poll.idle_gap(&response)
             && !is_full
         {
             if response.count() > count_before {

@@ -104,9 +104,8 @@ pub(super) async fn connect(
         AssignmentMode::Assigned { .. } => GroupMembership::Standalone,
     };
     let mut config = consumer_config(&kafka.config, spec, membership);
-    if let Some(user) = &spec.kafka_user {
-        kafka.accounts.login(user)?.apply(&mut config)?;
-    }
+    let login = kafka.accounts.login(spec.kafka_user.as_ref())?;
+    login.apply(&mut config)?;
     let closer = kafka.closer.clone();
     let wake = setup.wake.clone();
     let create = move || KafkaConsumer::create(&config, closer, move || wake.notify_one());
@@ -129,7 +128,7 @@ pub(super) async fn connect(
     // Another Kafka user may see other topics than the node's own.
     let can_use_cluster =
         spec.isolation_level == IsolationLevel::ReadCommitted && spec.kafka_user.is_none();
-    let cluster = can_use_cluster.then(|| kafka.accounts.own().cluster.clone());
+    let cluster = can_use_cluster.then(|| kafka.accounts.own().current_cluster.clone());
     let connection = GroupConnection::new(consumer, cluster, setup.creation_stamp, manual);
     Ok(Arc::new(connection))
 }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | another poll is waiting | replaces it | queues behind it |
 //! | its time starts | at once | when the session has joined its group |
-//! | its response is sent | as soon as there is a record | when it is full, or no further record comes |
+//! | its response is sent | as soon as there is a record, unless its API asks for a minimum size | when it is full, or no further record comes |
 //! | its records are acknowledged | by the client's next request | by their delivery |
 //! | while the group rebalances | gets records | waits |
 //!
@@ -20,8 +20,6 @@
 //! A poll collects only while no response is in flight, so its records follow everything that was
 //! delivered.
 
-use std::time::Duration;
-
 use crate::session::deliveries::Acknowledgement;
 use crate::{PollRequest, SharedPoll};
 
@@ -34,14 +32,6 @@ pub(in crate::session) enum PollKind {
 impl PollKind {
     pub(in crate::session) fn of(request: &PollRequest) -> Self {
         request.shared.map_or(Self::Exclusive, Self::Shared)
-    }
-
-    /// Returns how long a poll that has records waits for a further one; `None` if it does not.
-    pub(in crate::session) fn idle_gap(self) -> Option<Duration> {
-        match self {
-            Self::Exclusive => None,
-            Self::Shared(shared) => Some(shared.idle_gap),
-        }
     }
 
     pub(in crate::session) fn acknowledgement(self) -> Acknowledgement {

@@ -133,8 +133,23 @@ impl WaitingPoll {
 
     /// Returns how much longer the poll waits for a further record; `None` if it has gathered none.
     pub(in crate::session) fn idle_gap_left(&self) -> Option<Duration> {
-        let idle_time = self.gathered.as_ref()?.idle_time();
-        Some(self.kind().idle_gap()?.saturating_sub(idle_time))
+        let gathered = self.gathered.as_ref()?;
+        Some(
+            self.idle_gap(gathered)?
+                .saturating_sub(gathered.idle_time()),
+        )
+    }
+
+    /// Returns how long the poll waits for a further record if it has this response; `None` if it
+    /// does not wait.
+    pub(in crate::session) fn idle_gap(&self, response: &ResponseBuilder) -> Option<Duration> {
+        match self.kind() {
+            PollKind::Shared(shared) => Some(shared.idle_gap),
+            PollKind::Exclusive => {
+                let minimum = self.request.writer.min_response()?;
+                (response.record_bytes() < minimum.record_bytes).then_some(minimum.idle_gap)
+            }
+        }
     }
 
     /// Starts the time of the poll, unless it has started.

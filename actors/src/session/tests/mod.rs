@@ -168,6 +168,7 @@ impl SessionFixture {
             bootstrap_servers: broker.bootstrap_servers(),
             properties: [setting("topic.metadata.refresh.interval.ms", "1000")].into(),
             consumer_properties: [setting("session.timeout.ms", MEMBER_TIMEOUT)].into(),
+            property_files: Default::default(),
             max_kafka_accounts: 0,
             close_timeout: Duration::from_secs(5),
             schema_registry: None,

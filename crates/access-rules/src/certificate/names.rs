@@ -51,7 +51,7 @@ fn common_names(subject: &[u8]) -> Option<Vec<String>> {
 }
 
 /// Splits DER into the tags and the contents of its values, each of less than 64 KiB.
-pub fn der_values(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+pub(super) fn der_values(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     let mut values = Vec::new();
     while let [tag, rest @ ..] = der {
         let (length, rest) = match rest {

@@ -48,8 +48,8 @@ pub(super) struct IngestQuery {
     key_header: Option<CopiedHeader>,
     /// Where the key is in each record, as a JSON Pointer such as `/repository/id`. A record without a text, number or boolean there has no key
     key_pointer: Option<Pointer>,
-    /// How batches are compressed for Kafka; by default `none`
-    compression: ApiCompression,
+    /// How batches are compressed for Kafka; by default the node's `compression.type`, and otherwise `none`
+    compression: Option<ApiCompression>,
     /// The challenge of Microsoft Graph, in a request without a body. It is the response, and nothing is written
     #[deserr(rename = "validationToken")]
     #[schema(rename = "validationToken")]
@@ -133,7 +133,7 @@ pub(super) struct Mapping {
     /// The headers that are the same for all records.
     pub(super) headers: RecordHeaders,
     pub(super) header_pointers: Vec<(String, JsonPointer)>,
-    pub(super) compression: Compression,
+    pub(super) compression: Option<Compression>,
     pub(super) validation_token: Option<String>,
 }
 
@@ -183,7 +183,7 @@ impl Mapping {
             key_pointer: None,
             headers: RecordHeaders::default(),
             header_pointers: Vec::new(),
-            compression: Compression::None,
+            compression: None,
             validation_token: None,
         };
         if !query.is_empty() && fixed_query.is_some_and(|fixed| fixed != query) {
@@ -232,7 +232,7 @@ impl Mapping {
         }
         mapping.key_pointer = query.key_pointer.map(|pointer| pointer.0);
         mapping.array_pointer = query.array_pointer.map(|pointer| pointer.0);
-        mapping.compression = query.compression.0;
+        mapping.compression = query.compression.map(|chosen| chosen.0);
         mapping.validation_token = query.validation_token.map(|token| token.0);
         Ok(mapping)
     }

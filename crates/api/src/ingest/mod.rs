@@ -44,7 +44,8 @@ operation! {
     /// (`Content-Encoding`). A CloudEvent in binary mode is stored as its Kafka binding says.
     ///
     /// The status is 200 only if all in-sync replicas have all records. Send the body again after 408,
-    /// 429 and 5xx; after 500 and 504, records may then be written twice.
+    /// 429 and 5xx; after 500 and 504, records may then be written twice. Alertmanager, which repeats
+    /// only after 5xx, gets 503 instead of 408 and 429.
     ///
     /// If the access file has the sender's secret, the signature of a webhook can stand in for the
     /// credential. The challenges of Slack and Microsoft Graph are returned as text, and not written.
@@ -121,7 +122,8 @@ impl Input for Ingest {
         }
         let max_records = limits.produce_records;
         let max_bytes = limits.body_bytes;
-        let compression = mapping.compression;
+        let default_compression = request.state().config.defaults.compression;
+        let compression = mapping.compression.unwrap_or(default_compression);
         let read_bytes = body.len().saturating_mul(mapping.passes());
         let parse = move || Records::parse(&body, mapping, max_records, max_bytes);
         let parsed = work::by_size(buffered_bytes.principal(), read_bytes, parse).await;

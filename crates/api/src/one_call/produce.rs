@@ -122,7 +122,9 @@ impl Input for ProduceOne {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let errors = request.query_errors();
         let (body, buffered_bytes) = request.read_records().await?;
-        let message = parse_body(body, &buffered_bytes, move |body| parse(body, errors)).await?;
+        let mut message =
+            parse_body(body, &buffered_bytes, move |body| parse(body, errors)).await?;
+        message.compression = request.state().config.defaults.compression;
         Ok(Self {
             message,
             buffered_bytes,

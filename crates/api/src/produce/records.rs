@@ -67,8 +67,8 @@ struct ProduceQuery {
     key_format: ProduceFormat,
     /// The format of the values; by default `json`
     value_format: ProduceFormat,
-    /// How batches are compressed; by default `none`
-    compression: ApiCompression,
+    /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
+    compression: Option<ApiCompression>,
     /// Whether the response comes before Kafka has acknowledged the records; by default `false`
     #[deserr(rename = "async")]
     #[schema(rename = "async")]
@@ -140,13 +140,16 @@ impl Input for Produce {
         })
         .await?;
         let query = query.ok_or_else(|| Problem::internal("an error of the query was lost"))?;
+        let default_compression = request.state().config.defaults.compression;
         let records = ProduceRequest {
             topic,
             key_format: query.key_format.0,
             value_format: query.value_format.0,
             key_schema: SchemaName::choose(query.key_schema, query.key_message_type),
             value_schema: SchemaName::choose(query.value_schema, query.value_message_type),
-            compression: query.compression.0,
+            compression: query
+                .compression
+                .map_or(default_compression, |chosen| chosen.0),
             is_async: query.is_async.is_some_and(|flag| flag.0),
             records: body.records,
         };

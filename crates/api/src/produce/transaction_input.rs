@@ -20,8 +20,8 @@ pub(super) struct TransactionQuery {
     key_format: ProduceFormat,
     /// The format of all values; by default `json`
     value_format: ProduceFormat,
-    /// How batches are compressed; by default `none`
-    compression: ApiCompression,
+    /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
+    compression: Option<ApiCompression>,
     /// Only with a `key_format` that has schemas: the schema of all keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key` of each record
     key_schema: Option<SchemaName>,
     /// Only with a `value_format` that has schemas: the schema of all values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value` of each record
@@ -64,14 +64,16 @@ struct WriteSettings {
     compression: Compression,
 }
 
-impl From<TransactionQuery> for WriteSettings {
-    fn from(query: TransactionQuery) -> Self {
+impl WriteSettings {
+    fn new(query: TransactionQuery, default_compression: Compression) -> Self {
         Self {
             key_format: query.key_format.0,
             value_format: query.value_format.0,
             key_schema: SchemaName::choose(query.key_schema, query.key_message_type),
             value_schema: SchemaName::choose(query.value_schema, query.value_message_type),
-            compression: query.compression.0,
+            compression: query
+                .compression
+                .map_or(default_compression, |chosen| chosen.0),
         }
     }
 }
@@ -106,10 +108,12 @@ impl TransactionRecords {
         request.attach_records().await?;
         let attached = request.attached_records()?;
         let max_records = request.state().config.limits.produce_records;
+        let default_compression = request.state().config.defaults.compression;
+        let settings = query.map(|query| WriteSettings::new(query, default_compression));
         let parse = move |body: &_| {
             let mut parsed = parse_as(shape, body, max_records, &mut errors)?;
             let members = Value::Object(std::mem::take(&mut parsed.members));
-            let records = query.map(|query| group_by_topic(parsed, query.into(), &mut errors));
+            let records = settings.map(|settings| group_by_topic(parsed, settings, &mut errors));
             Ok((records, members, errors))
         };
         let (records, members, errors) =

@@ -8,16 +8,18 @@ use actix_web::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use sluice_actors::{Commit, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
+use sluice_actors::{
+    Commit, MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError,
+};
 use sluice_cluster::ownership;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
-use sluice_types::{Offsets, PartitionMap, RecordRef, RestServer, SessionSpec};
+use sluice_types::{Offsets, PartitionMap, RecordRef, RestInstance, RestServer, SessionSpec};
 
 use super::errors::{Numbered, REFUSED, illegal_state};
-use super::input::{Position, accepted_formats, format_name, read};
+use super::input::{Position, TimePosition, accepted_formats, format_name, read};
 use super::instances::{
     MAX_WAIT_MS, ToInstance, is_assigned, is_subscribed, path_instance, read_partitions,
     settings_of,
@@ -30,15 +32,39 @@ const DEFAULT_MAX_BYTES: u64 = 1 << 20;
 const MAX_BYTES: u64 = 64 << 20;
 /// How long a seek waits for the group to assign its partitions.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Strimzi's bridge and Karapace pass `fetch.min.bytes` on to Kafka, which waits for this long by
+/// default (`fetch.max.wait.ms`). Confluent's proxy waits for `consumer.request.timeout.ms`.
+const FETCH_MAX_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct RecordsWriter {
     /// Records have only the members that they have with this server, because the parsers of its
     /// clients may refuse others.
     server: RestServer,
+    min_response: MinResponse,
+}
+
+impl RecordsWriter {
+    fn new(settings: RestInstance) -> Self {
+        let idle_gap = match settings.server {
+            RestServer::Confluent => Duration::from_millis(settings.wait_ms),
+            RestServer::Strimzi | RestServer::Karapace => FETCH_MAX_WAIT,
+        };
+        Self {
+            server: settings.server,
+            min_response: MinResponse {
+                record_bytes: settings.min_bytes.into(),
+                idle_gap,
+            },
+        }
+    }
 }
 
 impl ResponseWriter for RecordsWriter {
+    fn min_response(&self) -> Option<MinResponse> {
+        Some(self.min_response)
+    }
+
     fn format(&self, spec: &SessionSpec) -> MessageFormat {
         MessageFormat {
             dialect: json_dialect(self.server),
@@ -64,7 +90,7 @@ impl ResponseWriter for RecordsWriter {
             body.extend_from_slice(b",\"timestamp\":");
             write_integer(body, record.timestamp);
         }
-        if self.server == RestServer::Strimzi && !record.headers.is_empty() {
+        if self.server != RestServer::Confluent && !record.headers.is_empty() {
             for (index, header) in record.headers.iter().enumerate() {
                 body.extend_from_slice(if index == 0 {
                     b",\"headers\":[{\"key\":"
@@ -142,9 +168,7 @@ impl OwnerCall for PollRecords {
         let settings = settings_of(session)?;
         self.check(session)
             .inspect_err(|_| session.handle().renew())?;
-        let writer = Arc::new(RecordsWriter {
-            server: settings.server,
-        });
+        let writer = Arc::new(RecordsWriter::new(settings));
         let max_records = NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN);
         Ok(self.poll.run(here, writer, max_records).await?.into())
     }
@@ -187,8 +211,10 @@ pub(super) async fn poll(request: &mut RequestContext) -> Result<Reply, Problem>
     let timeout = query_number(request, "timeout")?;
     let max_bytes = query_number(request, "max_bytes")?.unwrap_or(DEFAULT_MAX_BYTES);
     let wait_ms = timeout.unwrap_or_else(|| {
-        let settings = request.state().ownership.rest_instance_of(&id);
-        settings.map_or(1_000, |it| it.wait_ms)
+        let state = request.state();
+        let configured = state.config.rest_proxy.effective_poll_timeout();
+        let settings = state.ownership.rest_instance_of(&id);
+        settings.map_or(configured.as_millis() as u64, |it| it.wait_ms)
     });
     let poll = Poll {
         wait: Duration::from_millis(wait_ms.min(MAX_WAIT_MS)),
@@ -206,7 +232,7 @@ pub(super) async fn poll(request: &mut RequestContext) -> Result<Reply, Problem>
     }
 }
 
-/// The offsets of a commit or a seek. `partitions` is the form of Redpanda's proxy.
+/// The offsets of a commit. `partitions` is the form of Redpanda's proxy.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SentOffsets {
@@ -318,18 +344,31 @@ impl OwnerCall for GetCommitted {
     }
 }
 
+/// The targets of a seek. `partitions` is the form of Redpanda's proxy.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SentPositions {
+    offsets: Option<Vec<Position>>,
+    partitions: Option<Vec<Position>>,
+    timestamps: Option<Vec<TimePosition>>,
+}
+
 pub(super) async fn seek(request: &mut RequestContext) -> Result<Reply, Problem> {
     let to = ToInstance::in_path(request)?;
-    let sent: SentOffsets = read(request).await?;
+    let sent: SentPositions = read(request).await?;
     let positions = sent.offsets.or(sent.partitions);
-    let positions = positions.ok_or_else(|| invalid_field("offsets", "is required"))?;
-    let offsets = offsets_of(&positions, 0)?;
-    let targets = offsets
+    if positions.is_none() && sent.timestamps.is_none() {
+        return Err(invalid_field("offsets", "or timestamps is required"));
+    }
+    let offsets = offsets_of(&positions.unwrap_or_default(), 0)?;
+    let by_offset = offsets
         .iter()
         .map(|(at, offset)| (at, SeekTarget::Offset(*offset)));
-    request
-        .call_owner(to, SeekWhenAssigned(targets.collect()))
-        .await?;
+    let timestamps = sent.timestamps.iter().flatten();
+    let by_time = timestamps.map(|it| (it.at(), SeekTarget::Timestamp(it.timestamp.0.0)));
+    // As on Confluent's proxy, the time counts if a partition has both.
+    let targets = by_offset.chain(by_time).collect();
+    request.call_owner(to, SeekWhenAssigned(targets)).await?;
     Ok(Reply::no_content())
 }
 

@@ -293,3 +293,43 @@ impl Position {
         }
     }
 }
+
+/// A partition, and the time to which a seek moves it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TimePosition {
+    topic: TopicName,
+    partition: Lenient<PartitionNumber>,
+    pub(super) timestamp: Lenient<SeekTime>,
+    #[serde(rename = "metadata")]
+    _metadata: Option<Value>,
+}
+
+impl TimePosition {
+    pub(super) fn at(&self) -> TopicPartition {
+        TopicPartition {
+            topic: self.topic.clone(),
+            partition: self.partition.0.0,
+        }
+    }
+}
+
+/// A time in the format of RFC 3339. Confluent's proxy reads it as a Java `Instant`, for which an
+/// integer counts seconds since 1970.
+#[derive(Clone, Copy)]
+pub(super) struct SeekTime(pub(super) Timestamp);
+
+impl FromStr for SeekTime {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        // With this type, a present time in milliseconds is refused, instead of skipping all records.
+        let time = match text.parse::<u32>() {
+            Ok(seconds) => Some(Timestamp::from_millis(i64::from(seconds) * 1_000)),
+            Err(_) => Timestamp::parse_rfc3339(text),
+        };
+        let time = time.filter(|time| time.as_millis() >= 0);
+        time.map(Self)
+            .ok_or("a timestamp must be an RFC 3339 time from 1970 on, or seconds since 1970")
+    }
+}

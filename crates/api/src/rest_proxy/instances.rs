@@ -59,6 +59,8 @@ struct CreateBody {
     wait_ms: Option<Lenient<i64>>,
     #[serde(rename = "max.poll.records")]
     max_records: Option<Lenient<u32>>,
+    #[serde(rename = "fetch.min.bytes")]
+    min_bytes: Option<Lenient<i32>>,
 }
 
 /// The instance that a request creates.
@@ -93,18 +95,28 @@ impl NewInstance {
             RestServer::Karapace => RestServer::Karapace,
             RestServer::Confluent | RestServer::Strimzi => RestServer::Confluent,
         };
+        let defaults = &state.config.defaults;
+        let wait_ms = match body.wait_ms.map(|it| u64::try_from(it.0)) {
+            // On Strimzi's bridge, the setting limits requests to Kafka, and not polls.
+            Some(Ok(millis)) if replaces != RestServer::Strimzi => millis.min(MAX_WAIT_MS),
+            _ => state.config.rest_proxy.effective_poll_timeout().as_millis() as u64,
+        };
         let settings = RestInstance {
             server,
-            wait_ms: body
-                .wait_ms
-                .and_then(|it| u64::try_from(it.0).ok())
-                .map_or(1_000, |it| it.min(MAX_WAIT_MS)),
-            max_records: body.max_records.map_or(500, |it| it.0.clamp(1, 10_000)),
+            wait_ms,
+            max_records: body
+                .max_records
+                .map_or(defaults.max_poll_records, |it| it.0.clamp(1, 10_000)),
+            // Confluent's clients send -1 for its default.
+            min_bytes: body.min_bytes.map_or(0, |it| it.0.max(0).unsigned_abs()),
             request: uuid,
         };
         let auto_offset_reset = match body.offset_reset.as_deref() {
             Some("earliest" | "smallest") => OffsetReset::Earliest,
-            Some("latest" | "largest") | None => OffsetReset::Latest,
+            Some("latest" | "largest") => OffsetReset::Latest,
+            None => defaults
+                .offset_reset
+                .unwrap_or(state.config.rest_proxy.default_offset_reset()),
             Some("none") => OffsetReset::None,
             Some(_) => {
                 return Err(invalid_field(
@@ -127,11 +139,9 @@ impl NewInstance {
             auto_commit: body
                 .enable_auto_commit
                 .or(body.auto_commit_enable)
-                .is_none_or(|it| it.0),
-            auto_commit_interval: Duration::from_secs(5),
-            isolation_level: body
-                .isolation_level
-                .unwrap_or(IsolationLevel::ReadCommitted),
+                .map_or(defaults.auto_commit, |it| it.0),
+            auto_commit_interval: Duration::from_millis(defaults.auto_commit_interval_ms),
+            isolation_level: body.isolation_level.unwrap_or(defaults.isolation_level),
             key_format: format,
             value_format: format,
             assignment_strategy: state.config.kafka.assignment_strategy,

@@ -11,8 +11,7 @@ use sluice_formats::{
     SchemaRef, Serializer,
 };
 use sluice_kafka::{
-    Compression, Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,
-    RefusedRecords,
+    Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome, RefusedRecords,
 };
 use sluice_runtime::work;
 use sluice_types::{Limit, RecordHeaders, RestServer};
@@ -256,7 +255,7 @@ pub(super) async fn send(
         value_format: Format::Json,
         key_schema: SchemaChoice::default(),
         value_schema: SchemaChoice::default(),
-        compression: Compression::None,
+        compression: request.state().config.defaults.compression,
         is_async: false,
         records,
     };

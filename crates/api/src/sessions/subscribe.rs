@@ -3,7 +3,7 @@
 use sluice_access_rules::{Caller, subscribe_rights};
 use sluice_actors::ResumeFrom;
 use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, SessionOptions, SessionSpec, TopicSelector};
+use sluice_types::{AssignmentStrategy, OffsetReset, SessionOptions, SessionSpec, TopicSelector};
 use tracing::Span;
 
 use super::response_writer::NO_PARTITIONS_HINT;
@@ -50,9 +50,9 @@ struct SubscribeRequest {
     /// are read from their beginning. Names that begin with `__` never match.
     topic_pattern: Option<TopicPattern>,
     /// Where to start in a partition for which the group has no committed offset: `earliest`,
-    /// `latest` (default) or `none` (an error).
-    #[schema(default = "latest")]
-    auto_offset_reset: ApiOffsetReset,
+    /// `latest` or `none` (an error). The default is the node's `auto.offset.reset`; without it,
+    /// `latest`.
+    auto_offset_reset: Option<ApiOffsetReset>,
     /// How long the session lives without a request that renews it, in milliseconds: {min} to
     /// {max}, by default {default}.
     #[schema(default = 30_000)]
@@ -201,10 +201,16 @@ pub(super) fn require_topics<T: RequestType>(fields: &mut Fields<T>) {
     }
 }
 
-/// `default_strategy` is this node's default.
+/// The settings of a session for which the node's configuration has the default.
+#[derive(Clone, Copy)]
+pub(super) struct SessionDefaults {
+    pub(super) assignment_strategy: AssignmentStrategy,
+    pub(super) offset_reset: OffsetReset,
+}
+
 pub(super) fn parse(
     body: Option<Value>,
-    default_strategy: AssignmentStrategy,
+    defaults: SessionDefaults,
     has_schema_registry: bool,
     errors: FieldErrors,
 ) -> Result<Subscription, Problem> {
@@ -238,7 +244,9 @@ pub(super) fn parse(
             kafka_user: None,
             group_id: body.group_id.0,
             topics: body.topics.map(|it| it.0).unwrap_or_default(),
-            auto_offset_reset: body.auto_offset_reset.0,
+            auto_offset_reset: body
+                .auto_offset_reset
+                .map_or(defaults.offset_reset, |chosen| chosen.0),
             session_timeout: body.session_timeout_ms.millis(),
             auto_commit: body.auto_commit,
             auto_commit_interval: body.auto_commit_interval_ms.millis(),
@@ -247,7 +255,7 @@ pub(super) fn parse(
             value_format: body.value_format.0,
             assignment_strategy: body
                 .assignment_strategy
-                .map_or(default_strategy, |chosen| chosen.0),
+                .map_or(defaults.assignment_strategy, |chosen| chosen.0),
             client_id: body.client_id.0,
             options: SessionOptions {
                 protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
@@ -280,9 +288,14 @@ pub(crate) fn set_creator(spec: &mut SessionSpec, caller: &Caller) {
 async fn subscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
     let body = request.read_required_json().await?;
     let state = request.state();
+    let offset_reset = state.config.defaults.offset_reset;
+    let defaults = SessionDefaults {
+        assignment_strategy: state.config.kafka.assignment_strategy,
+        offset_reset: offset_reset.unwrap_or(OffsetReset::Latest),
+    };
     let subscription = parse(
         body,
-        state.config.kafka.assignment_strategy,
+        defaults,
         state.kafka.has_schema_registry(),
         request.query_errors(),
     )?;

@@ -18,8 +18,11 @@ use super::{API, commit, consume, seek, subscribe};
 use crate::tests::{described_alone, example_of};
 
 fn subscribe(body: Value) -> Result<Subscription, Problem> {
-    let strategy = AssignmentStrategy::CooperativeSticky;
-    subscribe::parse(Some(body), strategy, false, FieldErrors::default())
+    let defaults = subscribe::SessionDefaults {
+        assignment_strategy: AssignmentStrategy::CooperativeSticky,
+        offset_reset: OffsetReset::Latest,
+    };
+    subscribe::parse(Some(body), defaults, false, FieldErrors::default())
 }
 
 fn assign(body: Value) -> Result<Partitions, Problem> {

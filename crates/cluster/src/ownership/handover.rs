@@ -35,7 +35,7 @@ use super::host::{RunningSession, SessionHost};
 
 /// How long a session may take to stop. It waits for a response that is being sent, and for a
 /// rebalance.
-const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take to pass the Kafka consumer to the thread that closes it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an excluded node waits for a session to close. The session serves nothing meanwhile, but
@@ -208,6 +208,20 @@ pub(super) async fn move_session<H: SessionHost>(
     handover.await.unwrap_or(false)
 }
 
+/// Closes a session without a request to Kafka, and moves it as if its node had died. Returns whether
+/// it has moved.
+pub(super) async fn move_without_positions<H: SessionHost>(
+    core: &Core<H>,
+    session: &SessionView,
+    to: NodeId,
+) -> bool {
+    let Some(running) = core.running_session(session) else {
+        return false;
+    };
+    running.abandon(Deadline::after(ABANDON_TIMEOUT)).await;
+    propose_move(core, session, to, None).await == MoveOutcome::Moved
+}
+
 /// Stores the positions of all running sessions in the registry, for the next owner. Used when a
 /// node stops and no other node can take its sessions.
 pub(super) async fn save_all_positions<H: SessionHost>(core: &Arc<Core<H>>, deadline: Deadline) {
@@ -265,8 +279,7 @@ async fn hand_over<H: SessionHost>(
         return propose_move(core, session, to, None).await != MoveOutcome::NotMoved;
     };
     if is_node_excluded(core) {
-        running.abandon(Deadline::after(ABANDON_TIMEOUT)).await;
-        return propose_move(core, session, to, None).await == MoveOutcome::Moved;
+        return move_without_positions(core, session, to).await;
     }
     let began = Instant::now();
     let handover = match running.hand_over(deadline).await {

@@ -27,6 +27,7 @@ mod node_process;
 mod observer;
 mod placement;
 mod reconcile;
+mod renewal;
 mod resubscribe;
 mod routed_request;
 mod session_registry;

@@ -10,11 +10,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{InconsistentKeys, RootCertStore, ServerConfig};
+use sluice_access_rules::certificate_expiry;
 use sluice_config::PortTls;
 use sluice_runtime::crypto_provider;
 use sluice_types::Timestamp;
-
-use super::expiry::expiry;
 
 /// HTTP/1.1, the only protocol that the ports offer. Responses count as delivered by a rule that
 /// holds only for HTTP/1.1.
@@ -83,7 +82,9 @@ impl FileContents {
     pub(super) fn parse(&self, port: &PortTls) -> Result<Credentials, TlsError> {
         let provider = crypto_provider();
         let chain = certificates(&port.cert_file, &self.certificates)?;
-        let expiries = chain.iter().map(|certificate| expiry(certificate));
+        let expiries = chain
+            .iter()
+            .map(|certificate| certificate_expiry(certificate));
         let expires_at = expiries
             .collect::<Option<Vec<_>>>()
             .and_then(|times| times.into_iter().min())

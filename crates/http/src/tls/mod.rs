@@ -13,7 +13,6 @@ mod acceptor;
 mod client_certificate;
 mod connector;
 mod credentials;
-mod expiry;
 mod metrics;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]

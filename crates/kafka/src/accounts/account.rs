@@ -8,17 +8,15 @@ use sluice_runtime::BlockingPool;
 use sluice_types::KafkaIdentity;
 use tokio::time::Instant;
 
-use crate::client::{AccountLogin, CircuitBreaker, Closer, KafkaCluster};
+use crate::client::{AccountLogin, CurrentCluster, KafkaCluster};
 use crate::producer::AccountProducers;
-use crate::{Config, Error};
 
 /// The Kafka clients that all requests with the same [`KafkaIdentity`] share.
 pub struct KafkaAccount {
     pub(super) identity: KafkaIdentity,
-    pub login: AccountLogin,
-    pub cluster: Arc<KafkaCluster>,
+    pub current_cluster: CurrentCluster,
     pub producers: AccountProducers,
-    /// The threads for requests of `cluster` about topics. Kafka delays them if the account is over
+    /// The threads for requests about topics. Kafka delays them if the account is over
     /// its quota.
     pub blocking: BlockingPool,
     last_used: Mutex<Instant>,
@@ -26,25 +24,41 @@ pub struct KafkaAccount {
 
 impl KafkaAccount {
     /// Creates the Kafka account for an identity, with its client for topics and offsets.
-    pub(super) fn open(
-        config: &Config,
+    pub(super) fn new(
         identity: KafkaIdentity,
-        login: AccountLogin,
-        breaker: Arc<CircuitBreaker>,
-        closer: Closer,
-        blocking: BlockingPool,
-    ) -> Result<Self, Error> {
-        let cluster = KafkaCluster::new(config, &login, breaker, closer)?;
-        let cluster = Arc::new(cluster);
+        cluster: KafkaCluster,
+        blocking: &BlockingPool,
+    ) -> Self {
+        let current_cluster = CurrentCluster::new(cluster);
         let blocking = blocking.new_share();
-        Ok(Self {
+        Self {
             identity,
-            login,
-            producers: AccountProducers::new(Arc::clone(&cluster), blocking.clone()),
+            producers: AccountProducers::new(current_cluster.clone(), blocking.clone()),
             blocking,
-            cluster,
+            current_cluster,
             last_used: Mutex::new(Instant::now()),
-        })
+        }
+    }
+
+    /// Returns the client for topics and offsets that has the current credentials.
+    pub fn cluster(&self) -> Arc<KafkaCluster> {
+        self.current_cluster.get()
+    }
+
+    /// Returns the login for new clients.
+    pub fn login(&self) -> AccountLogin {
+        self.cluster().login().clone()
+    }
+
+    /// Returns whether a client with this login has the current credentials.
+    pub fn has_login(&self, login: &AccountLogin) -> bool {
+        self.cluster().login() == login
+    }
+
+    /// Changes to the login of this client. Requests that have begun finish with their clients.
+    pub(super) fn replace_clients(&self, cluster: KafkaCluster) {
+        self.current_cluster.replace(cluster);
+        self.producers.retire_all();
     }
 
     /// Records that a request uses the Kafka account now.

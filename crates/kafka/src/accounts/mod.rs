@@ -7,7 +7,7 @@
 //!                                    |
 //!                                    |  opened by the first request
 //!                                    |  closed after some minutes without a request
-//!                                    '  changed credentials: a new account is opened
+//!                                    '  changed credentials: its clients are replaced
 //! ```
 //! Sessions do not keep an account: each has its own Kafka consumer.
 
@@ -23,7 +23,10 @@ use sluice_runtime::{BlockingPool, Headroom};
 use sluice_types::{KafkaIdentity, KafkaUserName};
 use tokio::time::sleep;
 
-use crate::client::{AccountLogin, CircuitBreaker, Closer, KafkaLogin, KafkaUsers, admit_client};
+use crate::client::{
+    AccountLogin, CircuitBreaker, Closer, KafkaCluster, KafkaLogin, KafkaUsers, NodeCredentials,
+    admit_client,
+};
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
 
@@ -32,6 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long a client must be unused before it is closed for those of another account. Until then,
 /// all records in their queues are written or have failed.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(60);
+/// How long a broker may take to accept new credentials.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The Kafka accounts of a node: its own, and those of Kafka users and principals in the
 /// access rules.
@@ -39,10 +44,9 @@ pub struct KafkaAccounts {
     config: Config,
     own: Arc<KafkaAccount>,
     users: Arc<dyn KafkaUsers>,
-    /// At most `Config::max_kafka_accounts`. If the credentials of a user have changed, its former
-    /// account stays until it is idle.
+    /// At most `Config::max_kafka_accounts`.
     open: Arc<Mutex<Vec<Arc<KafkaAccount>>>>,
-    /// Held while an account is opened.
+    /// Held while an account is opened, or its clients are replaced.
     opening_lock: tokio::sync::Mutex<()>,
     breaker: Arc<CircuitBreaker>,
     closer: Closer,
@@ -53,7 +57,8 @@ impl KafkaAccounts {
     /// Opens the node's own Kafka account.
     ///
     /// # Errors
-    /// [`Error::Internal`] if librdkafka refuses a property.
+    /// [`Error::Internal`] if a file with credentials cannot be read, or librdkafka refuses a
+    /// property.
     pub fn new(
         config: Config,
         users: Arc<dyn KafkaUsers>,
@@ -61,14 +66,12 @@ impl KafkaAccounts {
         blocking: BlockingPool,
     ) -> Result<Self, Error> {
         let breaker = Arc::new(CircuitBreaker::new()?);
-        let own = KafkaAccount::open(
-            &config,
-            KafkaIdentity::NODE,
-            AccountLogin::default(),
-            Arc::clone(&breaker),
-            closer.clone(),
-            blocking.clone(),
-        )?;
+        let login = AccountLogin {
+            node: Arc::new(NodeCredentials::read(&config).map_err(Error::Internal)?),
+            ..AccountLogin::default()
+        };
+        let cluster = KafkaCluster::new(&config, &login, Arc::clone(&breaker), closer.clone())?;
+        let own = KafkaAccount::new(KafkaIdentity::NODE, cluster, &blocking);
         Ok(Self {
             config,
             own: Arc::new(own),
@@ -90,11 +93,18 @@ impl KafkaAccounts {
         &self.breaker
     }
 
-    /// Returns a Kafka user with its current credentials.
+    /// Returns how a new client of a Kafka user logs in now; without a user, of the node itself.
     ///
     /// # Errors
     /// [`Error::KafkaUserUnavailable`].
-    pub fn login(&self, user: &KafkaUserName) -> Result<KafkaLogin, Error> {
+    pub fn login(&self, user: Option<&KafkaUserName>) -> Result<AccountLogin, Error> {
+        Ok(AccountLogin {
+            user: user.map(|user| self.user_login(user)).transpose()?,
+            ..self.own.login()
+        })
+    }
+
+    fn user_login(&self, user: &KafkaUserName) -> Result<KafkaLogin, Error> {
         let user = user.clone();
         match self.users.credentials(&user) {
             Ok(credentials) => Ok(KafkaLogin { user, credentials }),
@@ -104,11 +114,62 @@ impl KafkaAccounts {
 
     /// Returns how the clients for this identity log in now.
     fn account_login(&self, identity: &KafkaIdentity) -> Result<AccountLogin, Error> {
-        let user = identity.user.as_ref().map(|user| self.login(user));
         Ok(AccountLogin {
-            user: user.transpose()?,
             client_id: identity.client_id().map(str::to_owned),
+            ..self.login(identity.user.as_ref())?
         })
+    }
+
+    /// Checks that a broker accepts a login, with a client that nothing else uses.
+    ///
+    /// # Errors
+    /// [`Error::Internal`] if librdkafka cannot use the credentials, [`Error::AccessDenied`],
+    /// [`Error::KafkaUnavailable`], [`Error::KafkaUserUnavailable`], [`Error::LimitReached`].
+    pub async fn try_login(&self, login: AccountLogin) -> Result<(), Error> {
+        // A failure says nothing about the clients that are in use.
+        let breaker = Arc::new(CircuitBreaker::new()?);
+        let client = self
+            .create_cluster(login, breaker, Headroom::NEEDED)
+            .await?;
+        let checking = self
+            .blocking
+            .run(move || client.check_broker(LOGIN_TIMEOUT));
+        checking.await?
+    }
+
+    /// Gives all new clients these credentials of the node, and replaces those of its own account.
+    /// Other accounts follow at their next request.
+    ///
+    /// # Errors
+    /// [`Error::Internal`], [`Error::LimitReached`]. Nothing has changed then.
+    pub async fn set_node_credentials(&self, node: Arc<NodeCredentials>) -> Result<(), Error> {
+        let login = AccountLogin {
+            node,
+            ..AccountLogin::default()
+        };
+        self.change_login(&self.own, login).await
+    }
+
+    async fn change_login(&self, account: &KafkaAccount, login: AccountLogin) -> Result<(), Error> {
+        let breaker = Arc::clone(&self.breaker);
+        let cluster = self
+            .create_cluster(login, breaker, Headroom::NEEDED)
+            .await?;
+        account.replace_clients(cluster);
+        Ok(())
+    }
+
+    async fn create_cluster(
+        &self,
+        login: AccountLogin,
+        breaker: Arc<CircuitBreaker>,
+        headroom: Headroom,
+    ) -> Result<KafkaCluster, Error> {
+        let _admission = admit_client(headroom)?;
+        let config = self.config.clone();
+        let closer = self.closer.clone();
+        let create = move || KafkaCluster::new(&config, &login, breaker, closer);
+        self.blocking.run(create).await?
     }
 
     /// Returns the Kafka account for this identity, and opens it if necessary.
@@ -120,28 +181,29 @@ impl KafkaAccounts {
             return Ok(Arc::clone(&self.own));
         }
         let login = self.account_login(identity)?;
-        if let Some(account) = self.find(identity, &login) {
+        if let Some(account) = self.find(identity)
+            && account.has_login(&login)
+        {
             return Ok(account);
         }
         let _guard = self.opening_lock.lock().await;
-        if let Some(account) = self.find(identity, &login) {
+        // Another request may have applied a newer login meanwhile.
+        let login = self.account_login(identity)?;
+        if let Some(account) = self.find(identity) {
+            if !account.has_login(&login) {
+                self.change_login(&account, login).await?;
+            }
             return Ok(account);
         }
         self.free_capacity(identity)?;
         // Tokens can name any number of principals, which must leave capacity for Kafka users.
-        let _admission = admit_client(Headroom {
+        let headroom = Headroom {
             is_new: identity.principal.is_some(),
             ..Headroom::NEEDED
-        })?;
-        let config = self.config.clone();
-        let identity = identity.clone();
+        };
         let breaker = Arc::clone(&self.breaker);
-        let closer = self.closer.clone();
-        let blocking = self.blocking.clone();
-        let opening = self
-            .blocking
-            .run(move || KafkaAccount::open(&config, identity, login, breaker, closer, blocking));
-        let account = Arc::new(opening.await??);
+        let cluster = self.create_cluster(login, breaker, headroom).await?;
+        let account = Arc::new(KafkaAccount::new(identity.clone(), cluster, &self.blocking));
         self.open.lock().push(Arc::clone(&account));
         self.close_when_idle(&account);
         Ok(account)
@@ -154,11 +216,9 @@ impl KafkaAccounts {
         all
     }
 
-    fn find(&self, identity: &KafkaIdentity, login: &AccountLogin) -> Option<Arc<KafkaAccount>> {
+    fn find(&self, identity: &KafkaIdentity) -> Option<Arc<KafkaAccount>> {
         let open = self.open.lock();
-        let account = open
-            .iter()
-            .find(|account| account.identity == *identity && account.login == *login)?;
+        let account = open.iter().find(|account| account.identity == *identity)?;
         // The lock prevents that the account is closed at this moment.
         account.note_use();
         Some(Arc::clone(account))

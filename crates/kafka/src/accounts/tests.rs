@@ -30,6 +30,7 @@ fn accounts(max_kafka_accounts: usize) -> (KafkaAccounts, Arc<OnePassword>) {
         bootstrap_servers: "127.0.0.1:1".to_owned(),
         properties: sasl.into(),
         consumer_properties: BTreeMap::new(),
+        property_files: Default::default(),
         max_kafka_accounts,
         close_timeout: Duration::from_secs(5),
         schema_registry: None,
@@ -59,7 +60,7 @@ fn principal(name: &str) -> KafkaIdentity {
 fn client_ids(accounts: &KafkaAccounts) -> Vec<String> {
     let open = accounts.all();
     let ids = open.iter();
-    let ids = ids.filter_map(|account| account.login.client_id.clone());
+    let ids = ids.filter_map(|account| account.login().client_id);
     let mut ids: Vec<String> = ids.collect();
     ids.sort_unstable();
     ids
@@ -113,7 +114,7 @@ async fn a_principal_can_have_clients_that_it_shares_with_nobody() {
         let principal = "billing".parse().ok();
         let account = accounts.get(&KafkaIdentity { user, principal }).await;
         let mut client = base_config(&accounts.config);
-        account.unwrap().login.apply(&mut client).unwrap();
+        account.unwrap().login().apply(&mut client).unwrap();
         assert_eq!(client.get("sasl.username"), Some(username));
         assert_eq!(client.get("client.id"), Some("billing"));
     }
@@ -121,17 +122,14 @@ async fn a_principal_can_have_clients_that_it_shares_with_nobody() {
 }
 
 #[tokio::test]
-async fn other_credentials_need_another_account() {
-    let (accounts, users) = accounts(2);
-    let first = accounts.get(&shared("a")).await.unwrap();
+async fn other_credentials_replace_the_clients_of_an_account() {
+    let (accounts, users) = accounts(1);
+    let first = accounts.get(&shared("a")).await.unwrap().cluster();
     *users.0.lock() = "second".to_owned();
-    let second = accounts.get(&shared("a")).await.unwrap();
-    assert!(!Arc::ptr_eq(&first, &second));
-    assert_eq!(
-        accounts.all().len(),
-        3,
-        "the first one may still have records to write"
-    );
+    let second = accounts.get(&shared("a")).await.unwrap().cluster();
+    assert_ne!(first.login(), second.login());
+    let again = accounts.get(&shared("a")).await.unwrap().cluster();
+    assert!(Arc::ptr_eq(&second, &again));
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use prometheus::{IntGaugeVec, Opts, Registry};
@@ -21,7 +21,7 @@ use rdkafka::client::{Client, ClientContext};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{KafkaCluster, code_to_error, ffi, open_clients};
+use super::{CurrentCluster, KafkaCluster, code_to_error, ffi, open_clients};
 use crate::Error;
 
 const CLIENT_ID: &str = "sluice-broker-watch";
@@ -42,7 +42,7 @@ type Brokers = BTreeMap<i32, String>;
 /// The task that tells all clients of a Kafka cluster which brokers it has, and reports those that
 /// are fenced but still respond.
 pub(crate) struct BrokerWatch {
-    shared_client: Arc<KafkaCluster>,
+    shared_client: CurrentCluster,
     /// Created when the cluster has more than one broker. librdkafka would send the other requests of
     /// the shared client to the broker that was asked last, even if that one hangs.
     own_client: Option<KafkaCluster>,
@@ -70,10 +70,10 @@ impl BrokerWatch {
     }
 
     /// Creates a watch that logs in like `shared_client`, with which Kafka must be checked regularly.
-    pub(crate) fn new(shared_client: Arc<KafkaCluster>, metric: IntGaugeVec) -> Self {
+    pub(crate) fn new(shared_client: CurrentCluster, metric: IntGaugeVec) -> Self {
         metric.reset();
         Self {
-            listed: Brokers::from_iter(shared_client.checked_brokers()),
+            listed: Brokers::from_iter(shared_client.get().checked_brokers()),
             shared_client,
             own_client: None,
             unlisted: BTreeMap::new(),
@@ -103,7 +103,8 @@ impl BrokerWatch {
             Ok(brokers) if brokers.is_empty() => {}
             Ok(brokers) => {
                 let ids = Vec::from_iter(brokers.keys().copied());
-                open_clients::announce_brokers(self.shared_client.bootstrap_servers(), &ids);
+                let shared_client = self.shared_client.get();
+                open_clients::announce_brokers(shared_client.bootstrap_servers(), &ids);
                 self.note_listed(brokers);
             }
             Err(error) => tracing::debug!(%error, "cannot list the brokers"),
@@ -113,14 +114,17 @@ impl BrokerWatch {
 
     /// Asks the next broker which brokers the cluster has.
     fn fetch_brokers(&mut self) -> Result<Brokers, Error> {
+        let shared_client = self.shared_client.get();
+        self.own_client
+            .take_if(|client| client.login() != shared_client.login());
         let client = match &mut self.own_client {
             Some(client) => client,
             empty => {
-                let checked = Brokers::from_iter(self.shared_client.checked_brokers());
+                let checked = Brokers::from_iter(shared_client.checked_brokers());
                 if checked.len() < 2 {
                     return Ok(checked);
                 }
-                empty.insert(self.shared_client.separate_client(|settings| {
+                empty.insert(shared_client.separate_client(|settings| {
                     settings.set("client.id", CLIENT_ID);
                 })?)
             }
@@ -169,7 +173,7 @@ impl BrokerWatch {
         let Some((id, broker)) = due.min_by_key(|(_, broker)| broker.probe_at) else {
             return;
         };
-        let responds = responds_at(&self.shared_client, &broker.address);
+        let responds = responds_at(&self.shared_client.get(), &broker.address);
         if responds && !broker.responds {
             tracing::warn!(
                 broker = id,

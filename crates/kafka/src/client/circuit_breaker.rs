@@ -136,6 +136,7 @@ mod tests {
             bootstrap_servers,
             properties: BTreeMap::new(),
             consumer_properties: BTreeMap::new(),
+            property_files: Default::default(),
             max_kafka_accounts: 0,
             close_timeout: Duration::ZERO,
             schema_registry: None,

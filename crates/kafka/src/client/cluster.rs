@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rdkafka::ClientConfig;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::RDKafkaLogLevel;
@@ -43,9 +43,29 @@ pub struct KafkaCluster {
     breaker: Arc<CircuitBreaker>,
     checked_brokers: Mutex<Vec<(i32, String)>>,
     settings: ClientConfig,
+    login: AccountLogin,
     closer: Closer,
     /// See [`uncommitted`](Self::uncommitted).
     uncommitted: Mutex<Option<Arc<Self>>>,
+}
+
+/// The [`KafkaCluster`] with the current credentials of an account. Clones share it.
+#[derive(Clone)]
+pub struct CurrentCluster(Arc<RwLock<Arc<KafkaCluster>>>);
+
+impl CurrentCluster {
+    pub(crate) fn new(cluster: KafkaCluster) -> Self {
+        Self(Arc::new(RwLock::new(Arc::new(cluster))))
+    }
+
+    pub(crate) fn get(&self) -> Arc<KafkaCluster> {
+        Arc::clone(&self.0.read())
+    }
+
+    /// The previous client is closed after its last request.
+    pub(crate) fn replace(&self, cluster: KafkaCluster) {
+        *self.0.write() = Arc::new(cluster);
+    }
 }
 
 /// A context that stores why no broker can be used. The requests themselves only time out then.
@@ -98,11 +118,12 @@ impl KafkaCluster {
         settings.set("client.id", "sluice-metadata");
         login.apply(&mut settings)?;
         settings.set("isolation.level", "read_committed");
-        Self::create(settings, breaker, closer)
+        Self::create(settings, login.clone(), breaker, closer)
     }
 
     fn create(
         settings: ClientConfig,
+        login: AccountLogin,
         breaker: Arc<CircuitBreaker>,
         closer: Closer,
     ) -> Result<Self, Error> {
@@ -116,6 +137,7 @@ impl KafkaCluster {
             breaker,
             checked_brokers: Mutex::default(),
             settings,
+            login,
             closer,
             uncommitted: Mutex::default(),
         })
@@ -132,7 +154,8 @@ impl KafkaCluster {
         let _admission = admit_client(Headroom::NEEDED)?;
         let mut settings = self.settings.clone();
         settings.set("isolation.level", "read_uncommitted");
-        let client = Self::create(settings, Arc::clone(&self.breaker), self.closer.clone())?;
+        let breaker = Arc::clone(&self.breaker);
+        let client = Self::create(settings, self.login.clone(), breaker, self.closer.clone())?;
         Ok(Arc::clone(slot.insert(Arc::new(client))))
     }
 
@@ -145,7 +168,12 @@ impl KafkaCluster {
         let mut settings = self.settings.clone();
         configure(&mut settings);
         let breaker = Arc::new(CircuitBreaker::new()?);
-        Self::create(settings, breaker, self.closer.clone())
+        Self::create(settings, self.login.clone(), breaker, self.closer.clone())
+    }
+
+    /// Returns the login with which the client was created.
+    pub fn login(&self) -> &AccountLogin {
+        &self.login
     }
 
     /// Returns `bootstrap.servers` as it is configured.

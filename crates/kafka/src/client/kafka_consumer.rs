@@ -26,10 +26,10 @@ use super::ffi::{self, CommitQueue, RecordQueue, Request};
 use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
 use super::topic_ids::topic_ids;
 use super::{
-    CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaCredentials, KafkaEvent,
-    LibrdkafkaClient, RawTopicPartition,
+    AccountLogin, CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaEvent, LibrdkafkaClient,
+    RawTopicPartition, base_config,
 };
-use crate::Error;
+use crate::{Config, Error};
 
 /// A topic that does not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
@@ -93,10 +93,15 @@ impl KafkaConsumer {
         &self.parts.consumer
     }
 
-    /// Replaces the password for broker connections that are opened later. A certificate cannot be
-    /// replaced.
-    pub fn set_credentials(&self, credentials: &KafkaCredentials) {
-        let KafkaCredentials::Password { username, password } = credentials else {
+    /// Uses the password of this login, if it has one, for broker connections that are opened later.
+    /// Certificates cannot be replaced.
+    pub fn set_password(&self, config: &Config, login: &AccountLogin) {
+        let mut settings = base_config(config);
+        if login.apply(&mut settings).is_err() {
+            return;
+        }
+        let username = settings.get("sasl.username");
+        let Some((username, password)) = username.zip(settings.get("sasl.password")) else {
             return;
         };
         let client = self.consumer().client();

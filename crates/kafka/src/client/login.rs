@@ -1,4 +1,4 @@
-//! Logs a Kafka client in as another user than the node's own.
+//! Logs a Kafka client in, as the node's own user or as another one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rdkafka::ClientConfig;
 use sluice_types::KafkaUserName;
 
+use super::NodeCredentials;
 use crate::Error;
 
 /// The password or the certificate of a Kafka user. `Debug` hides them.
@@ -68,10 +69,13 @@ const CERTIFICATE_PROPERTIES: &[&str] = &[
     "ssl.keystore.password",
 ];
 
-/// The Kafka user and the `client.id` of one account's Kafka clients. The default is the
-/// login of the node itself.
+/// The credentials and the `client.id` of one account's Kafka clients. A client keeps those with
+/// which it was created, so it must be replaced when they change. The default adds nothing to the
+/// configured properties.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccountLogin {
+    /// The clients of other users need them too, for the CAs.
+    pub node: Arc<NodeCredentials>,
     /// The Kafka user as which the clients log in; `None` for the node's own.
     pub user: Option<KafkaLogin>,
     /// Their `client.id`. `None` if each kind of client keeps its own, which begins with `sluice`.
@@ -79,11 +83,25 @@ pub struct AccountLogin {
 }
 
 impl AccountLogin {
-    /// Changes the settings of a client of the node itself to those of a client of this account.
+    /// Returns whether the logins differ at most in their passwords.
+    pub fn has_same_certificates(&self, other: &Self) -> bool {
+        let is_same_node = Arc::ptr_eq(&self.node, &other.node);
+        (is_same_node || self.node.has_same_tls_files(&other.node))
+            && self.user_certificate() == other.user_certificate()
+    }
+
+    fn user_certificate(&self) -> Option<&KafkaCredentials> {
+        let credentials = &*self.user.as_ref()?.credentials;
+        matches!(credentials, KafkaCredentials::Certificate { .. }).then_some(credentials)
+    }
+
+    /// Changes the configured settings of a client to those of this account. The login must not be
+    /// dropped before the client is created.
     ///
     /// # Errors
     /// [`Error::KafkaUserUnavailable`].
     pub fn apply(&self, client: &mut ClientConfig) -> Result<(), Error> {
+        self.node.apply(client);
         if let Some(user) = &self.user {
             user.apply(client)?;
         }
@@ -100,7 +118,7 @@ impl KafkaLogin {
     /// # Errors
     /// [`Error::KafkaUserUnavailable`] if Kafka would take the client for another user, because the
     /// node's settings do not use credentials of this kind.
-    pub fn apply(&self, client: &mut ClientConfig) -> Result<(), Error> {
+    fn apply(&self, client: &mut ClientConfig) -> Result<(), Error> {
         let protocol = client.get("security.protocol").unwrap_or("plaintext");
         let protocol = protocol.to_ascii_lowercase();
         match &*self.credentials {

@@ -50,6 +50,8 @@ pub(crate) struct PartitionReader {
     parts: ClosedOnDrop<ReaderParts>,
     /// The errors that [`poll`](Self::poll) has seen for single partitions.
     pub(crate) failures: FetchFailures,
+    /// The login with which it was created.
+    pub(crate) login: AccountLogin,
 }
 
 /// What a [`PartitionReader`] has found.
@@ -95,6 +97,7 @@ impl PartitionReader {
         Ok(Self {
             parts: ClosedOnDrop::new(ReaderParts { records, consumer }, closer),
             failures: FetchFailures::default(),
+            login: login.clone(),
         })
     }
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
 use super::transaction::KnownCommits;
 use crate::client::{
-    CommitEvent, KafkaCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
+    CommitEvent, CurrentCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
 };
 use crate::{Error, LostCommits, SeekTarget};
 
@@ -46,7 +46,7 @@ pub struct GroupConnection {
     manual: Option<ManualCommits>,
     /// The client that looks offsets up for sessions with `read_committed`. If it is `None`,
     /// `consumer` does.
-    cluster: Option<Arc<KafkaCluster>>,
+    cluster: Option<CurrentCluster>,
     /// The ids of the topics that the Kafka consumer reads, as far as they are known.
     topic_ids: Mutex<BTreeMap<TopicName, TopicId>>,
     pending_commits: Mutex<PendingCommits>,
@@ -89,7 +89,7 @@ impl GroupConnection {
     /// members, its commits fail and are not retried.
     pub fn new(
         consumer: KafkaConsumer,
-        cluster: Option<Arc<KafkaCluster>>,
+        cluster: Option<CurrentCluster>,
         creation_stamp: CreationStamp,
         manual: Option<ManualCommits>,
     ) -> Self {
@@ -118,7 +118,7 @@ impl GroupConnection {
         targets: &PartitionMap<SeekTarget>,
         timeout: Duration,
     ) -> Result<Offsets, Error> {
-        match &self.cluster {
+        match self.cluster.as_ref().map(CurrentCluster::get) {
             Some(cluster) => cluster.offset_lookup().resolve(targets, timeout),
             None => self.consumer.offset_lookup().resolve(targets, timeout),
         }
@@ -134,7 +134,7 @@ impl GroupConnection {
         partitions: &Partitions,
         timeout: Duration,
     ) -> Result<PartitionMap<LogBounds>, Error> {
-        match &self.cluster {
+        match self.cluster.as_ref().map(CurrentCluster::get) {
             Some(cluster) => cluster.offset_lookup().bounds(partitions, timeout),
             None => self.consumer.offset_lookup().bounds(partitions, timeout),
         }
@@ -147,7 +147,7 @@ impl GroupConnection {
         positions: &Offsets,
         timeout: Duration,
     ) -> Result<PartitionMap<LogBounds>, Error> {
-        match &self.cluster {
+        match self.cluster.as_ref().map(CurrentCluster::get) {
             Some(cluster) => (cluster.offset_lookup()).bounds_for_positions(positions, timeout),
             None => (self.consumer.offset_lookup()).bounds_for_positions(positions, timeout),
         }

@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use sluice_runtime::BlockingPool;
+use tokio::sync::watch;
 
 use super::config::Linger;
 use super::kafka_producer::KafkaProducer;
 use super::record::Compression;
 use super::topic_cache::TopicCache;
-use crate::client::KafkaCluster;
+use crate::client::CurrentCluster;
 
 /// From this number of open requests on, they are faster if their records share batches. With
 /// fewer, each would only take longer.
@@ -40,17 +41,20 @@ pub(super) struct CodecProducers {
 /// records.
 pub(super) struct UnacknowledgedRequest(Arc<AtomicUsize>);
 
-/// A Kafka producer, which is created when it is first used.
+/// A Kafka producer, which is created when it is first used. It is replaced after a fatal error, when
+/// the credentials change, and when it holds too many deleted topics.
 #[derive(Default)]
 pub(super) struct ProducerSlot {
-    pub(super) producer: RwLock<Option<Arc<KafkaProducer>>>,
+    producer: RwLock<Option<Arc<KafkaProducer>>>,
     /// Held while the producer is being created.
     pub(super) creation_lock: tokio::sync::Mutex<()>,
+    /// Each retired producer holds a receiver until its queue is empty.
+    retired: watch::Sender<()>,
 }
 
 impl AccountProducers {
     /// Prepares producers for the account of this client.
-    pub(crate) fn new(cluster: Arc<KafkaCluster>, blocking: BlockingPool) -> Self {
+    pub(crate) fn new(cluster: CurrentCluster, blocking: BlockingPool) -> Self {
         Self {
             topics: TopicCache::new(cluster, blocking),
             by_codec: Default::default(),
@@ -61,10 +65,14 @@ impl AccountProducers {
         &self.by_codec[compression as usize]
     }
 
-    pub(super) fn current(&self) -> impl Iterator<Item = Arc<KafkaProducer>> {
+    pub(super) fn slots(&self) -> impl Iterator<Item = &ProducerSlot> {
         let codecs = self.by_codec.iter();
-        let slots = codecs.flat_map(|codec| [&codec.configured, &codec.short]);
-        slots.filter_map(ProducerSlot::current)
+        codecs.flat_map(|codec| [&codec.configured, &codec.short])
+    }
+
+    /// Makes later requests create new producers. The present ones still send their records.
+    pub(crate) fn retire_all(&self) {
+        self.slots().for_each(ProducerSlot::retire);
     }
 }
 
@@ -96,14 +104,42 @@ impl Drop for UnacknowledgedRequest {
 }
 
 impl ProducerSlot {
-    fn current(&self) -> Option<Arc<KafkaProducer>> {
+    pub(super) fn current(&self) -> Option<Arc<KafkaProducer>> {
         let producer = self.producer.read();
         producer.clone()
     }
 
-    /// Returns the producer, unless it has failed.
+    /// Returns the producer, unless it must be replaced.
     pub(super) fn usable(&self) -> Option<Arc<KafkaProducer>> {
-        self.current()
-            .filter(|producer| !producer.has_fatal_error())
+        let producer = self.current()?;
+        let is_usable = !producer.has_fatal_error() && !producer.has_too_many_deleted_topics();
+        is_usable.then_some(producer)
+    }
+
+    /// Retires the present producer for this one.
+    pub(super) fn set(&self, producer: Arc<KafkaProducer>) {
+        self.replace(Some(producer));
+    }
+
+    /// Takes the producer out. It is closed when its last request has ended and its queue is empty.
+    pub(super) fn retire(&self) {
+        self.replace(None);
+    }
+
+    fn replace(&self, next: Option<Arc<KafkaProducer>>) {
+        let mut producer = self.producer.write();
+        if let Some(previous) = std::mem::replace(&mut *producer, next) {
+            previous.hold_until_flushed(self.retired.subscribe());
+        }
+    }
+
+    /// Returns whether a retired producer may still send records.
+    pub(super) fn has_retired_producers(&self) -> bool {
+        !self.retired.is_closed()
+    }
+
+    /// Waits until no retired producer can send records. The caller must hold none of them.
+    pub(super) async fn wait_for_retired_producers(&self) {
+        self.retired.closed().await;
     }
 }

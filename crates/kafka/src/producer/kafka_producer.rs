@@ -13,9 +13,11 @@ use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer}
 use rdkafka::{ClientConfig, Statistics};
 use sluice_runtime::{BlockingPool, Headroom};
 use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::config::delivery_timeout;
+use super::deleted_topics::DeletedTopics;
 use super::delivery::PendingRecord;
 use super::delivery_error::{self, WriteStatus};
 use super::metrics::{ProducerMetrics, SentByteCounters};
@@ -74,6 +76,8 @@ pub(super) struct KafkaProducer {
     next_withdrawal: Mutex<Instant>,
     is_withdrawal_scheduled: AtomicBool,
     pub(super) delivery_timeout: Option<Duration>,
+    /// See [`hold_until_flushed`](Self::hold_until_flushed).
+    flush_guard: Mutex<Option<watch::Receiver<()>>>,
 }
 
 impl KafkaProducer {
@@ -86,6 +90,7 @@ impl KafkaProducer {
             sent_bytes: resources.metrics.sent_byte_counters(codec),
             metrics: resources.metrics,
             has_fatal_error: AtomicBool::new(false),
+            deleted_topics: DeletedTopics::default(),
             breaker: resources.breaker,
             has_embedded_broker: resources.has_embedded_broker,
         };
@@ -95,6 +100,7 @@ impl KafkaProducer {
             next_withdrawal: Mutex::new(Instant::now()),
             is_withdrawal_scheduled: AtomicBool::new(false),
             delivery_timeout: delivery_timeout(client),
+            flush_guard: Mutex::default(),
         })
     }
 
@@ -176,6 +182,15 @@ impl KafkaProducer {
         context.has_fatal_error.load(Ordering::Acquire)
     }
 
+    pub(super) fn has_too_many_deleted_topics(&self) -> bool {
+        self.producer().context().deleted_topics.are_too_many()
+    }
+
+    /// Keeps a receiver until the producer was dropped and has sent the records in its queue.
+    pub(super) fn hold_until_flushed(&self, guard: watch::Receiver<()>) {
+        *self.flush_guard.lock() = Some(guard);
+    }
+
     /// Returns the reason if Kafka refuses this producer completely. A producer that may not write
     /// to any topic cannot become idempotent.
     pub(super) fn authorization_error(&self) -> Option<String> {
@@ -222,9 +237,11 @@ impl KafkaProducer {
 impl Drop for KafkaProducer {
     fn drop(&mut self) {
         if let Some(producer) = self.producer.take() {
+            let flush_guard = self.flush_guard.get_mut().take();
             // The call continues when the future is dropped.
             drop(self.blocking.run(move || {
                 let _ = producer.flush(DROP_FLUSH_TIMEOUT);
+                drop(flush_guard);
             }));
         }
     }
@@ -246,6 +263,7 @@ struct DeliveryContext {
     sent_bytes: SentByteCounters,
     /// Whether there was a fatal error, after which nothing more can be sent.
     has_fatal_error: AtomicBool,
+    deleted_topics: DeletedTopics,
     breaker: Arc<CircuitBreaker>,
     has_embedded_broker: bool,
     refused_logins: RefusedLogins,
@@ -265,6 +283,7 @@ impl ClientContext for DeliveryContext {
         {
             self.breaker.note_response();
         }
+        self.deleted_topics.count(&statistics);
         self.sent_bytes
             .add_totals(statistics.txmsg_bytes, statistics.tx_bytes);
     }

@@ -22,6 +22,7 @@
 mod account_producers;
 mod config;
 mod convert;
+mod deleted_topics;
 mod delivery;
 mod delivery_error;
 mod enqueue;

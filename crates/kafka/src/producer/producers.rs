@@ -6,8 +6,9 @@ use std::time::Duration;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{Budget, Deadline, Reservation};
 use sluice_types::{KafkaIdentity, Limit, PrincipalName, TopicName};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use super::account_producers::ProducerSlot;
 use super::config::{Linger, ProducerConfig};
 use super::convert::Converter;
 use super::delivery::{Delivery, DeliveryTracker};
@@ -59,7 +60,9 @@ impl Producers {
         let metrics = Arc::new(metrics);
         if !kafka.config.properties.is_empty() || !config.properties.is_empty() {
             // If librdkafka accepts the short linger, it also accepts none.
-            let client = config.client_config(&kafka.config, Compression::None, Linger::Short);
+            let mut client = config.client_config(&kafka.config, Compression::None, Linger::Short);
+            let login = kafka.accounts.own().login();
+            login.apply(&mut client)?;
             drop(KafkaProducer::new(
                 &client,
                 ProducerResources::new(kafka, &metrics),
@@ -165,9 +168,15 @@ impl Producers {
             Linger::Configured
         };
         let open_request = codec.begin_request();
-        let producer = self
-            .producer(&account, request.compression, linger, &request.topic)
-            .await?;
+        let producer = if request.is_async {
+            let waiting =
+                self.producer_in_order(&account, request.compression, linger, &request.topic);
+            let waited = timeout_at(deadline.instant(), waiting).await;
+            waited.map_err(|_| Error::KafkaTimeout)??
+        } else {
+            self.producer(&account, request.compression, linger, &request.topic)
+                .await?
+        };
         let began = Instant::now();
         let is_large = charge.amount() > LARGE_BYTES || request.records.len() > LARGE_RECORDS;
         let mut enqueuer = Enqueuer {
@@ -236,6 +245,28 @@ impl Producers {
         })
     }
 
+    /// Returns the same as [`producer`](Self::producer), but only when the producers that it has
+    /// replaced have sent all their records. Otherwise, an asynchronous request could overtake an
+    /// earlier one.
+    async fn producer_in_order(
+        &self,
+        account: &KafkaAccount,
+        compression: Compression,
+        linger: Linger,
+        topic: &TopicName,
+    ) -> Result<Arc<KafkaProducer>, Error> {
+        let slot = account.producers.codec(compression).slot(linger);
+        loop {
+            let producer = self.producer(account, compression, linger, topic).await?;
+            if !slot.has_retired_producers() {
+                return Ok(producer);
+            }
+            // It may be retired too, and would then wait for this request.
+            drop(producer);
+            slot.wait_for_retired_producers().await;
+        }
+    }
+
     /// Returns the producer of an account with this codec and linger. If there is none that works,
     /// creates it for writing to this topic.
     pub(super) async fn producer(
@@ -254,11 +285,12 @@ impl Producers {
         if let Some(producer) = slot.usable() {
             return Ok(producer);
         }
-        Feature::IdempotentProducers.require(account.cluster.native())?;
+        Feature::IdempotentProducers.require(account.cluster().native())?;
         let mut client = inner
             .config
             .client_config(&inner.kafka.config, compression, linger);
-        account.login.apply(&mut client)?;
+        let login = account.login();
+        login.apply(&mut client)?;
         let resources = ProducerResources::new(&inner.kafka, &inner.metrics);
         let topic = topic.clone();
         let made = inner.kafka.blocking.run(move || {
@@ -267,9 +299,13 @@ impl Producers {
             Ok::<_, Error>(producer)
         });
         let made = Arc::new(made.await??);
-        let mut producer = slot.producer.write();
-        if producer.replace(Arc::clone(&made)).is_some() {
+        if slot.current().is_some_and(|it| it.has_fatal_error()) {
             inner.metrics.replaced.inc();
+        }
+        slot.set(Arc::clone(&made));
+        if !account.has_login(&login) {
+            // The credentials have changed while it was created.
+            slot.retire();
         }
         Ok(made)
     }
@@ -304,16 +340,24 @@ impl Producers {
     /// deadline. Returns how many records are left.
     pub async fn flush(&self, deadline: Deadline) -> usize {
         let accounts = self.0.kafka.accounts.all();
-        let producers = accounts
-            .iter()
-            .flat_map(|account| account.producers.current());
-        let flushing = producers.map(|producer| {
+        let slots = Vec::from_iter(
+            accounts
+                .iter()
+                .flat_map(|account| account.producers.slots()),
+        );
+        let producers = Vec::from_iter(slots.iter().copied().filter_map(ProducerSlot::current));
+        let flushing = producers.into_iter().map(|producer| {
             let wait = deadline.remaining();
             self.0.kafka.blocking.run(move || producer.flush(wait))
         });
         let left = futures::future::join_all(flushing).await;
         let left = left.into_iter().filter_map(Result::ok);
-        left.filter_map(|count| usize::try_from(count).ok()).sum()
+        let left = left.filter_map(|count| usize::try_from(count).ok()).sum();
+        for slot in slots {
+            // After the deadline, their records are given up like those that are left.
+            let _ = timeout_at(deadline.instant(), slot.wait_for_retired_producers()).await;
+        }
+        left
     }
 }
 

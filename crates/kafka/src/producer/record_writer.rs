@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rdkafka::Statistics;
+use rdkafka::client::ClientContext;
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
@@ -12,10 +15,13 @@ use sluice_types::{RecordHeaders, TopicPartition};
 use tokio::sync::{Mutex, oneshot};
 
 use super::config::{Linger, ProducerConfig};
+use super::deleted_topics::DeletedTopics;
 use super::enqueue::to_owned_headers;
 use super::record::Compression;
-use crate::client::ffi::create_observed;
-use crate::client::{ClosedOnDrop, LibrdkafkaClient, LoggingContext, admit_client, code_to_error};
+use crate::client::ffi::{ResponseObserver, create_observed};
+use crate::client::{
+    AccountLogin, ClosedOnDrop, LibrdkafkaClient, LoggingContext, admit_client, code_to_error,
+};
 use crate::{Error, Kafka};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +39,7 @@ const PROPERTIES: [(&str, &str); 8] = [
     // The callers limit what they write.
     ("queue.buffering.max.kbytes", "2147483647"),
     ("queue.buffering.max.messages", "0"),
-    ("statistics.interval.ms", "0"),
+    ("statistics.interval.ms", DeletedTopics::COUNT_INTERVAL_MS),
 ];
 
 /// A record for a [`RecordWriter`].
@@ -46,7 +52,13 @@ pub struct NewRecord {
     pub headers: RecordHeaders,
 }
 
-type Client = ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<LoggingContext>>>;
+type Client = ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<WriterContext>>>;
+
+struct WriterContext {
+    logging: LoggingContext,
+    login: AccountLogin,
+    deleted_topics: DeletedTopics,
+}
 
 /// A producer of the node's own user, which is created when it is first used.
 pub struct RecordWriter {
@@ -66,12 +78,16 @@ impl RecordWriter {
         }
     }
 
+    fn is_usable(&self, client: &Client) -> bool {
+        let context = client.context();
+        client.client().fatal_error().is_none()
+            && self.kafka.accounts.own().has_login(&context.login)
+            && !context.deleted_topics.are_too_many()
+    }
+
     async fn client(&self) -> Result<Arc<Client>, Error> {
         let mut slot = self.client.lock().await;
-        if let Some(client) = slot
-            .as_ref()
-            .filter(|it| it.client().fatal_error().is_none())
-        {
+        if let Some(client) = slot.as_ref().filter(|client| self.is_usable(client)) {
             return Ok(Arc::clone(client));
         }
         let kafka = &self.kafka;
@@ -83,10 +99,17 @@ impl RecordWriter {
         for (name, value) in PROPERTIES {
             config.set(name, value);
         }
+        let login = kafka.accounts.own().login();
+        login.apply(&mut config)?;
+        let context = |refused_logins| WriterContext {
+            logging: LoggingContext(refused_logins),
+            login,
+            deleted_topics: DeletedTopics::default(),
+        };
         let closer = kafka.closer.clone();
         let creating = kafka.blocking.run(move || {
             let _admission = admit_client(Headroom::NEEDED)?;
-            let client = create_observed(&config, LoggingContext, |_| {})?;
+            let client = create_observed(&config, context, |_| {})?;
             Ok::<_, Error>(ClosedOnDrop::new(client, closer))
         });
         Ok(Arc::clone(slot.insert(Arc::new(creating.await??))))
@@ -160,7 +183,23 @@ impl RecordWriter {
     }
 }
 
-impl ProducerContext for LoggingContext {
+impl ClientContext for WriterContext {
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        self.logging.log(level, facility, message);
+    }
+
+    fn stats(&self, statistics: Statistics) {
+        self.deleted_topics.count(&statistics);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        self.logging.error(error, reason);
+    }
+}
+
+impl ResponseObserver for WriterContext {}
+
+impl ProducerContext for WriterContext {
     type DeliveryOpaque = Box<oneshot::Sender<Result<i64, KafkaError>>>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, reply: Self::DeliveryOpaque) {

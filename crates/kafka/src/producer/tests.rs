@@ -45,6 +45,7 @@ fn producers_with(
         bootstrap_servers: broker.bootstrap_servers(),
         properties: kafka_properties,
         consumer_properties: BTreeMap::new(),
+        property_files: Default::default(),
         max_kafka_accounts: 0,
         close_timeout: Duration::ZERO,
         schema_registry: None,

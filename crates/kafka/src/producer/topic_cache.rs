@@ -10,7 +10,7 @@ use sluice_types::TopicName;
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::client::KafkaCluster;
+use crate::client::CurrentCluster;
 
 /// When an entry is older than this, the next request refreshes it in the background.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ pub(super) struct TopicCache(Arc<TopicCacheInner>);
 
 struct TopicCacheInner {
     topics: Mutex<HashMap<TopicName, Arc<CachedTopic>>>,
-    cluster: Arc<KafkaCluster>,
+    cluster: CurrentCluster,
     blocking: BlockingPool,
 }
 
@@ -46,7 +46,7 @@ struct CachedCount {
 
 impl TopicCache {
     /// Creates an empty cache that asks this Kafka client for partition counts.
-    pub(super) fn new(cluster: Arc<KafkaCluster>, blocking: BlockingPool) -> Self {
+    pub(super) fn new(cluster: CurrentCluster, blocking: BlockingPool) -> Self {
         Self(Arc::new(TopicCacheInner {
             topics: Mutex::default(),
             cluster,
@@ -112,7 +112,7 @@ impl TopicCache {
         {
             return Ok(cached.partitions);
         }
-        let cluster = Arc::clone(&self.0.cluster);
+        let cluster = self.0.cluster.get();
         let asked = [name.clone()];
         let described = self.0.blocking.run(move || {
             let described = cluster.describe_topics(&asked, deadline);

@@ -168,30 +168,22 @@ impl RecordReader {
     /// # Errors
     /// [`Error::LimitReached`], [`Error::Internal`].
     pub async fn open(kafka: &Arc<Kafka>, pattern: ReadPattern) -> Result<Self, Error> {
-        let properties = pattern.properties(kafka.config.has_embedded_broker);
         let kafka = Arc::clone(kafka);
         let (jobs, mut next_job) = mpsc::channel::<Job>(1);
         let (report, opened) = oneshot::channel();
         let serve = move || {
-            let login = &kafka.accounts.own().login;
-            let closer = kafka.closer.clone();
-            let headroom = Headroom::NEEDED;
-            let mut reading = match PartitionReader::create(
-                &kafka.config,
-                login,
-                closer,
-                &properties,
-                headroom,
-            ) {
-                Ok(reader) => Reading {
-                    reader,
-                    positions: Offsets::new(),
-                    max_gap: pattern.max_gap(),
-                },
+            let mut reading = match Reading::open(&kafka, pattern) {
+                Ok(reading) => reading,
                 Err(error) => return drop(report.send(Err(error))),
             };
             let _ = report.send(Ok(()));
             while let Some(job) = next_job.blocking_recv() {
+                // If no new consumer can be created, the old one serves this job. The next tries again.
+                if !kafka.accounts.own().has_login(&reading.reader.login)
+                    && let Ok(reopened) = Reading::open(&kafka, pattern)
+                {
+                    reading = reopened;
+                }
                 job(&mut reading);
             }
         };
@@ -255,6 +247,22 @@ struct Reading {
 }
 
 impl Reading {
+    /// Creates a consumer with the node's current credentials.
+    fn open(kafka: &Kafka, pattern: ReadPattern) -> Result<Self, Error> {
+        let reader = PartitionReader::create(
+            &kafka.config,
+            &kafka.accounts.own().login(),
+            kafka.closer.clone(),
+            &pattern.properties(kafka.config.has_embedded_broker),
+            Headroom::NEEDED,
+        )?;
+        Ok(Self {
+            reader,
+            positions: Offsets::new(),
+            max_gap: pattern.max_gap(),
+        })
+    }
+
     fn assign(&mut self, positions: Offsets) -> Result<(), Error> {
         self.reader.assign_all(&positions)?;
         self.positions = positions;

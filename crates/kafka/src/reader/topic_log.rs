@@ -11,7 +11,9 @@ use sluice_types::{
 };
 
 use crate::accounts::KafkaAccount;
-use crate::client::{FetchFailures, PartitionReader, ReadEvent, SeekTarget, require_all};
+use crate::client::{
+    AccountLogin, FetchFailures, PartitionReader, ReadEvent, SeekTarget, require_all,
+};
 use crate::{Error, Kafka};
 
 /// A topic at one moment, as one Kafka user sees it.
@@ -23,6 +25,8 @@ pub struct TopicLog {
     pub offsets: Vec<Range<i64>>,
     kafka: Arc<Kafka>,
     account: Arc<KafkaAccount>,
+    /// The login of the account when the topic was described.
+    login: AccountLogin,
 }
 
 impl TopicLog {
@@ -48,7 +52,8 @@ impl TopicLog {
         let of_run = || TopicId::new(crc32fast::hash(address).into());
         let id = id.or_else(|| kafka.config.has_embedded_broker.then(of_run)?);
         let account = kafka.accounts.get(identity).await?;
-        let cluster = Arc::clone(&account.cluster);
+        let cluster = account.cluster();
+        let login = cluster.login().clone();
         let partitions = Partitions::all_of([(topic, count)]);
         let bounds = account.blocking.run(move || {
             let lookup = cluster.offset_lookup();
@@ -66,6 +71,7 @@ impl TopicLog {
                 .collect(),
             kafka: Arc::clone(kafka),
             account,
+            login,
         })
     }
 
@@ -75,7 +81,7 @@ impl TopicLog {
         let is_asked = |at: &TopicPartition| numbers.contains(&(at.partition.get() as usize));
         let all = Partitions::all_of([(&self.topic, &(self.offsets.len() as i32))]);
         let asked: Partitions = all.iter().filter(is_asked).collect();
-        let cluster = Arc::clone(&self.account.cluster);
+        let cluster = self.account.cluster();
         let confirming = self.account.blocking.run(move || {
             let confirmed = (cluster.offset_lookup()).confirm_leaders(&asked, deadline.remaining());
             confirmed.is_ok_and(|confirmed| confirmed == asked)
@@ -85,7 +91,7 @@ impl TopicLog {
 
     /// Returns whether both were described with the same credentials.
     pub fn has_same_login(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.account, &other.account)
+        self.login == other.login
     }
 
     /// Returns for each partition the offset of the first record at or after `time`, or its end.
@@ -97,7 +103,7 @@ impl TopicLog {
             return Err(Error::Unsupported("seek to a timestamp"));
         }
         let partitions = Partitions::all_of([(&self.topic, &(self.offsets.len() as i32))]);
-        let cluster = Arc::clone(&self.account.cluster);
+        let cluster = self.account.cluster();
         let found = self.account.blocking.run(move || {
             let targets = partitions.iter();
             let targets: PartitionMap<_> = targets
@@ -135,7 +141,7 @@ impl TopicLog {
             ("auto.offset.reset", "error"),
             ("fetch.wait.max.ms", &fetch_wait),
         ];
-        let login = &self.account.login;
+        let login = &self.login;
         Ok(LogReader {
             reader: PartitionReader::create(config, login, closer.clone(), &properties, headroom)?,
             topic: self.topic.clone(),

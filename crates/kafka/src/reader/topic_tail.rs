@@ -55,10 +55,9 @@ struct TopicTailInner {
     idle_readers: Mutex<Vec<IdleReader>>,
 }
 
-/// A Kafka consumer that waits for the next request of its account.
+/// A Kafka consumer that waits for the next request with the same login.
 struct IdleReader {
     since: Instant,
-    account: Arc<KafkaAccount>,
     reader: PartitionReader,
 }
 
@@ -213,7 +212,7 @@ impl TopicTail {
         let memory = all.waiting_share(principal);
         let reading = TailRead {
             inner: Arc::clone(&self.0),
-            account: Arc::clone(&account),
+            account,
             topic,
             limit: limit.get(),
             filter: writer.filter(),
@@ -229,7 +228,7 @@ impl TopicTail {
         };
         let (reader, newest) = self.0.kafka.blocking.run(move || reading.run()).await??;
         if let Some(reader) = reader {
-            self.keep_reader(account, reader);
+            self.keep_reader(reader);
         }
         let schemas = newest.fetch_schemas(registry, format, deadline).await?;
         let is_partial = newest.is_partial;
@@ -253,14 +252,13 @@ impl TopicTail {
 
     /// Keeps a Kafka consumer for the next request, but only for a short time: librdkafka's events
     /// pile up in a consumer that is not polled.
-    fn keep_reader(&self, account: Arc<KafkaAccount>, reader: PartitionReader) {
+    fn keep_reader(&self, reader: PartitionReader) {
         let mut idle = self.0.idle_readers.lock();
         if idle.len() >= MAX_IDLE_READERS {
             return;
         }
         idle.push(IdleReader {
             since: Instant::now(),
-            account,
             reader,
         });
         drop(idle);
@@ -349,13 +347,14 @@ impl TailRead {
         let topics = [self.topic.clone()];
         let counts = self
             .account
-            .cluster
+            .cluster()
             .describe_topics(&topics, self.deadline)?;
         let Some(count) = counts.get(&self.topic) else {
             return Err(Error::TopicNotFound(topics.to_vec()));
         };
         let partitions = Partitions::all_of([(&self.topic, count)]);
-        let logs = self.account.cluster.offset_lookup();
+        let cluster = self.account.cluster();
+        let logs = cluster.offset_lookup();
         let bounds = logs.bounds(&partitions, self.deadline.remaining())?;
         let bounds = require_all(bounds, &partitions)?;
         let filled: Vec<_> = bounds
@@ -375,15 +374,16 @@ impl TailRead {
     }
 
     fn take_reader(&self) -> Result<PartitionReader, Error> {
+        let login = self.account.login();
         let mut idle = self.inner.idle_readers.lock();
-        let is_own = |idle: &IdleReader| Arc::ptr_eq(&idle.account, &self.account);
+        let is_own = |idle: &IdleReader| idle.reader.login == login;
         if let Some(index) = idle.iter().position(is_own) {
             return Ok(idle.swap_remove(index).reader);
         }
         drop(idle);
         PartitionReader::create(
             &self.inner.kafka.config,
-            &self.account.login,
+            &login,
             self.inner.kafka.closer.clone(),
             &[],
             Headroom::NEW,

@@ -318,6 +318,7 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
         server: RestServer::Karapace,
         wait_ms: 1000,
         max_records: 500,
+        min_bytes: 1,
         request: uuid::Uuid::from_u128(9),
     });
     let filter = &mut session.spec.options.filter;

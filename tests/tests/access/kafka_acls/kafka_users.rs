@@ -458,7 +458,7 @@ async fn a_session_whose_kafka_user_was_removed_ends_and_can_be_subscribed_again
     assert_eq!(polled.await.expect(200).records().len(), 10);
 }
 
-/// The session keeps its Kafka consumer, which must log in again after the restart.
+/// Kafka accepts the new password only after the restart, when the old one no longer works.
 #[tokio::test]
 async fn a_changed_password_counts_for_connections_that_are_opened_later() {
     let kafka = TestKafka::builder().sasl().start().await;

@@ -230,6 +230,7 @@ impl MoveFixture {
             bootstrap_servers: bootstrap.to_owned(),
             properties: [].into(),
             consumer_properties: [].into(),
+            property_files: Default::default(),
             max_kafka_accounts: 0,
             close_timeout: Duration::from_secs(5),
             schema_registry: None,

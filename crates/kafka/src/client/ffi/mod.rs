@@ -14,6 +14,7 @@
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
 //! request.rs       requests that librdkafka lacks
 //! process.rs       limits descriptors, returns freed memory to the system, and ends the process
+//! memory_file.rs   files that exist only in memory
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
 //! ```
 
@@ -21,6 +22,7 @@ mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
+mod memory_file;
 mod metadata;
 #[cfg(test)]
 mod patch_tests;
@@ -47,6 +49,7 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
+pub(crate) use memory_file::MemoryFile;
 pub(crate) use metadata::{request_missing_metadata, topics_metadata};
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};

@@ -272,6 +272,7 @@ impl Lease {
         reply: oneshot::Sender<Result<T, Failure>>,
     ) {
         let kept = self.slot.producer.take();
+        let kept = kept.filter(|(_, producer)| !producer.has_too_many_deleted_topics());
         let opened = match kept.filter(|(used, _)| *used == settings) {
             Some((_, producer)) => Ok(producer),
             // Producers that only end a transaction are opened also on a full node.

@@ -15,7 +15,7 @@ use rdkafka::consumer::ConsumerGroupMetadata;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
-use rdkafka::{ClientConfig, TopicPartitionList};
+use rdkafka::{ClientConfig, Statistics, TopicPartitionList};
 use sluice_runtime::Deadline;
 use sluice_types::{Partition, Timestamp, TopicName};
 
@@ -23,6 +23,7 @@ use super::Commits;
 use crate::client::ffi::{ResponseObserver, create_observed};
 use crate::client::{self, ClosedOnDrop, Closer, LibrdkafkaClient, RefusedLogins};
 use crate::producer::config::override_properties;
+use crate::producer::deleted_topics::DeletedTopics;
 use crate::producer::delivery_error::{WriteStatus, may_concern_other_record, record_error};
 use crate::producer::kafka_producer::confirmed_metadata;
 use crate::{Error, Feature, RecordMetadata};
@@ -48,7 +49,7 @@ const PROPERTIES: &[(&str, &str)] = &[
     // The coordinator refuses a transaction until it has completed the previous one with the same
     // id. That takes a few milliseconds, and the default would wait for 100.
     ("retry.backoff.ms", "5"),
-    ("statistics.interval.ms", "0"),
+    ("statistics.interval.ms", DeletedTopics::COUNT_INTERVAL_MS),
 ];
 
 /// A record of a transaction, with the bytes that Kafka gets.
@@ -151,6 +152,7 @@ impl TransactionalProducer {
             reports: Mutex::default(),
             completed: Condvar::new(),
             responses: Mutex::default(),
+            deleted_topics: DeletedTopics::default(),
         };
         let producer = Self {
             client: ClosedOnDrop::new(create_observed(&config, context, |_| {})?, closer),
@@ -173,6 +175,10 @@ impl TransactionalProducer {
             }
             Err(cause) => Err(producer.classify(cause)),
         }
+    }
+
+    pub(super) fn has_too_many_deleted_topics(&self) -> bool {
+        self.client.context().deleted_topics.are_too_many()
     }
 
     /// Returns whether a request of this producer may still reach Kafka.
@@ -394,6 +400,7 @@ struct Responses {
 /// The handler of the callbacks of librdkafka.
 pub(super) struct ReportContext {
     refused_logins: RefusedLogins,
+    deleted_topics: DeletedTopics,
     reports: Mutex<Reports>,
     completed: Condvar,
     responses: Mutex<Responses>,
@@ -443,6 +450,10 @@ impl ClientContext for ReportContext {
             "FATAL" | "TXNERR" => tracing::debug!(facility, message, "a transaction has failed"),
             _ => client::forward_log(level as i32, facility, message),
         }
+    }
+
+    fn stats(&self, statistics: Statistics) {
+        self.deleted_topics.count(&statistics);
     }
 
     fn error(&self, error: KafkaError, _reason: &str) {

@@ -17,7 +17,6 @@ use super::pool::{POOL_SIZE, ProducerPool, ProducerSettings, TransactionalId};
 use super::producer::{Failure, TransactionRecord, TransactionalProducer};
 use super::{ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::client::AccountLogin;
 use crate::producer::convert::{Converter, RefusedRecords};
 use crate::producer::enqueue::{RecordSerializer, traceparent};
 use crate::producer::producers::{ProducersInner, partition_count};
@@ -112,7 +111,7 @@ impl Transactions {
         }
         let accounts = &self.shared().kafka.accounts;
         accounts.breaker().check()?;
-        Feature::Transactions.require(accounts.own().cluster.native())?;
+        Feature::Transactions.require(accounts.own().cluster().native())?;
         accounts.get(of).await
     }
 
@@ -231,10 +230,7 @@ impl Transactions {
     pub async fn fence(&self, used: UsedId, deadline: Deadline) -> Result<(), Error> {
         let UsedId { user, id } = used;
         let accounts = &self.shared().kafka.accounts;
-        let login = AccountLogin {
-            user: user.as_ref().map(|user| accounts.login(user)).transpose()?,
-            client_id: None,
-        };
+        let login = accounts.login(user.as_ref())?;
         let pool = self.pool(user.as_ref())?;
         pool.fence(id, &login, deadline).await?;
         self.0.metrics.fenced.inc();
@@ -361,7 +357,7 @@ impl PreparedTransaction {
     ) -> Result<T, Error> {
         let settings = ProducerSettings {
             id,
-            login: self.account.login.clone(),
+            login: self.account.login(),
             compression: self.compression,
             is_unbatched: false,
         };

@@ -192,7 +192,7 @@ impl Transactions {
         let account = self.account(identity).await?;
         let settings = ProducerSettings {
             id: writer.transactional_id(self.prefix()),
-            login: account.login.clone(),
+            login: account.login(),
             compression: Compression::default(),
             is_unbatched: false,
         };
@@ -253,7 +253,7 @@ impl Transactions {
                 Err(Error::TopicNotFound(_)) => {}
                 found => return found.map(drop),
             }
-            let cluster = Arc::clone(&self.shared().kafka.accounts.own().cluster);
+            let cluster = self.shared().kafka.accounts.own().cluster();
             let create =
                 move || cluster.create_topic(writers_topic().as_str(), deadline.remaining());
             account.blocking.run(create).await??;

@@ -1,7 +1,10 @@
 //! Reads the expiry date of a certificate, which the TLS library checks but does not expose.
 
-use sluice_access_rules::der_values;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use sluice_types::Timestamp;
+
+use super::names::der_values;
 
 /// The tags of the elements that are read (X.690).
 const UTC_TIME: u8 = 0x17;
@@ -10,7 +13,7 @@ const GENERALIZED_TIME: u8 = 0x18;
 const VERSION: u8 = 0xa0;
 
 /// Returns the time at which a certificate (DER) expires, or `None` if this is not a certificate.
-pub(super) fn expiry(certificate: &[u8]) -> Option<Timestamp> {
+pub fn certificate_expiry(certificate: &[u8]) -> Option<Timestamp> {
     let (_, certificate) = *der_values(certificate)?.first()?;
     let (_, signed) = *der_values(certificate)?.first()?;
     let fields = der_values(signed)?;
@@ -19,6 +22,12 @@ pub(super) fn expiry(certificate: &[u8]) -> Option<Timestamp> {
     let (_, validity) = fields.nth(3)?;
     let (tag, text) = *der_values(validity)?.get(1)?;
     timestamp(tag, std::str::from_utf8(text).ok()?)
+}
+
+/// Returns the times at which the certificates in a PEM text expire. Other parts are left out.
+pub fn certificate_expiries(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
+    let certificates = CertificateDer::pem_slice_iter(pem).map_while(Result::ok);
+    certificates.filter_map(|certificate| certificate_expiry(&certificate))
 }
 
 /// Parses `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`, the only forms that certificates may have.
@@ -40,29 +49,4 @@ fn timestamp(tag: u8, text: &str) -> Option<Timestamp> {
     let second = part(12, 14)?;
     let rfc3339 = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
     Timestamp::parse_rfc3339(&rfc3339)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tls::test_certificates::CertificateIssuer;
-
-    #[test]
-    fn the_expiry_is_read_from_both_forms_of_time() {
-        let ca = CertificateIssuer::new();
-        for (year, expected) in [(2031, 1_924_992_000_000), (2061, 2_871_763_200_000)] {
-            let certificate = ca.issue_until(year);
-            let expiry = expiry(&certificate.der).unwrap();
-            assert_eq!(expiry.as_millis(), expected, "{year}");
-        }
-    }
-
-    #[test]
-    fn a_damaged_certificate_has_no_expiry() {
-        let certificate = CertificateIssuer::new().issue_until(2031).der;
-        for length in 0..100 {
-            assert_eq!(expiry(&certificate[..length]), None);
-        }
-        assert_eq!(expiry(b"no certificate"), None);
-    }
 }

@@ -1,0 +1,253 @@
+//! Puts changed certificates, CAs and passwords for Kafka in force, and reports on them.
+//!
+//! ```text
+//!   a file has changed ──▶ a separate client logs in with it ──▶ new clients get it, and the
+//!                                       │ fails                  others are replaced
+//!                                       ▼
+//!                          nothing changes; an alert; the next check tries again
+//! ```
+//! Only Kafka can tell a half-written password from a whole one, or whether it trusts a certificate
+//! yet. So a login is the one test for all files.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::{IntGaugeVec, Opts, Registry};
+use sluice_access_rules::certificate_expiries;
+use sluice_admission::{KafkaUserFiles, KafkaUserStatus};
+use sluice_kafka::client::{AccountLogin, KafkaLogin};
+use sluice_kafka::{Kafka, KafkaCredentials, NodeCredentials};
+use sluice_types::{KafkaUserName, Timestamp};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// The time between two checks, as for the access file and the certificates of the ports. The files
+/// are read and compared, because Kubernetes replaces them by changing a link beside them.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Whose credentials for Kafka a metric or an alert is about. `Display` is a phrase for alerts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CredentialOwner {
+    Node,
+    /// The CAs with which the node verifies the brokers. Their files count among the node's.
+    Ca,
+    User(KafkaUserName),
+}
+
+impl CredentialOwner {
+    /// Returns its name in metrics and logs. The prefix keeps a user called `node` apart.
+    fn label(&self) -> String {
+        match self {
+            Self::Node => "node".to_owned(),
+            Self::Ca => "ca".to_owned(),
+            Self::User(name) => format!("user:{name}"),
+        }
+    }
+}
+
+impl fmt::Display for CredentialOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node => f.write_str("the node's own Kafka user"),
+            Self::Ca => f.write_str("Kafka's CA"),
+            Self::User(name) => write!(f, "the Kafka user {name}"),
+        }
+    }
+}
+
+/// The result of the last check.
+#[derive(Default)]
+struct Report {
+    expiries: BTreeMap<CredentialOwner, Timestamp>,
+    /// The owners whose files were not in use at this check.
+    faults: BTreeMap<CredentialOwner, Fault>,
+}
+
+struct Fault {
+    /// Whether the previous check has failed too. Before that, the files may just be being replaced,
+    /// one after the other.
+    is_confirmed: bool,
+}
+
+/// The task that renews the credentials for Kafka, and what it has found.
+pub struct KafkaCredentialsWatch {
+    kafka: Arc<Kafka>,
+    users: Arc<KafkaUserFiles>,
+    report: Mutex<Report>,
+    expiry_metric: IntGaugeVec,
+    reload_failed_metric: IntGaugeVec,
+}
+
+impl KafkaCredentialsWatch {
+    pub(crate) fn register(
+        kafka: Arc<Kafka>,
+        users: Arc<KafkaUserFiles>,
+        registry: &Registry,
+    ) -> prometheus::Result<Arc<Self>> {
+        let register = |name: &str, help: &str| {
+            let metric = IntGaugeVec::new(Opts::new(name, help), &["owner"])?;
+            registry.register(Box::new(metric.clone()))?;
+            Ok::<_, prometheus::Error>(metric)
+        };
+        Ok(Arc::new(Self {
+            kafka,
+            users,
+            report: Mutex::default(),
+            expiry_metric: register(
+                "sluice_kafka_certificate_expiry_timestamp_seconds",
+                "When a certificate for Kafka that is in use expires, in seconds since 1970",
+            )?,
+            reload_failed_metric: register(
+                "sluice_kafka_credentials_reload_failed",
+                "1 while the files with credentials for Kafka cannot be used",
+            )?,
+        }))
+    }
+
+    /// Returns when the certificates in use expire.
+    pub fn expiries(&self) -> BTreeMap<CredentialOwner, Timestamp> {
+        self.report.lock().expiries.clone()
+    }
+
+    /// Returns the owners whose files cannot be read, or with whose files no login succeeds.
+    pub fn rejected(&self) -> Vec<CredentialOwner> {
+        let report = self.report.lock();
+        let confirmed = report.faults.iter().filter(|(_, fault)| fault.is_confirmed);
+        confirmed.map(|(owner, _)| owner.clone()).collect()
+    }
+
+    /// Checks the files until the future is dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            let mut results = BTreeMap::new();
+            // First, because the logins of users may need its new CAs.
+            results.insert(CredentialOwner::Node, self.renew_node().await);
+            let users = self.users.statuses().into_iter();
+            // At the same time, because a refused login takes seconds.
+            let renewals = users.map(|(user, status)| self.renew_user_with_owner(user, status));
+            results.extend(futures::future::join_all(renewals).await);
+            self.report_results(results);
+            self.report_expiries();
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn renew_node(&self) -> Result<(), String> {
+        let kafka = Arc::clone(&self.kafka);
+        let reading = spawn_blocking(move || NodeCredentials::read(&kafka.config));
+        let in_files = Arc::new(reading.await.map_err(|error| error.to_string())??);
+        let accounts = &self.kafka.accounts;
+        if in_files == accounts.own().login().node {
+            return Ok(());
+        }
+        let login = AccountLogin {
+            node: Arc::clone(&in_files),
+            ..AccountLogin::default()
+        };
+        let trying = accounts.try_login(login);
+        trying.await.map_err(|error| error.to_string())?;
+        let setting = accounts.set_node_credentials(in_files);
+        setting.await.map_err(|error| error.to_string())?;
+        log_renewal(&CredentialOwner::Node);
+        Ok(())
+    }
+
+    async fn renew_user_with_owner(
+        &self,
+        user: KafkaUserName,
+        status: KafkaUserStatus,
+    ) -> (CredentialOwner, Result<(), String>) {
+        let result = self.renew_user(&user, status).await;
+        (CredentialOwner::User(user), result)
+    }
+
+    async fn renew_user(
+        &self,
+        user: &KafkaUserName,
+        status: KafkaUserStatus,
+    ) -> Result<(), String> {
+        let in_files = status.in_files?;
+        if status.in_use.as_ref() == Some(&in_files) {
+            return Ok(());
+        }
+        let accounts = &self.kafka.accounts;
+        let login = AccountLogin {
+            user: Some(KafkaLogin {
+                user: user.clone(),
+                credentials: Arc::clone(&in_files),
+            }),
+            ..accounts.own().login()
+        };
+        let trying = accounts.try_login(login);
+        trying.await.map_err(|error| error.to_string())?;
+        self.users.accept(user, in_files);
+        log_renewal(&CredentialOwner::User(user.clone()));
+        Ok(())
+    }
+
+    fn report_results(&self, results: BTreeMap<CredentialOwner, Result<(), String>>) {
+        let mut report = self.report.lock();
+        let before = std::mem::take(&mut report.faults);
+        // Users that the access file no longer has must lose their series.
+        self.reload_failed_metric.reset();
+        for (owner, result) in results {
+            let metric = self
+                .reload_failed_metric
+                .with_label_values(&[owner.label()]);
+            let Err(error) = result else { continue };
+            let previous = before.get(&owner);
+            if previous.is_some_and(|fault| !fault.is_confirmed) {
+                tracing::error!(
+                    owner = owner.label(),
+                    error,
+                    "the files with credentials for kafka are not used"
+                );
+            }
+            let is_confirmed = previous.is_some();
+            metric.set(is_confirmed.into());
+            report.faults.insert(owner, Fault { is_confirmed });
+        }
+    }
+
+    fn report_expiries(&self) {
+        let mut expiries = BTreeMap::new();
+        let node = self.kafka.accounts.own().login().node;
+        if let Some(expiry) = node.certificate_chain().and_then(chain_expiry) {
+            expiries.insert(CredentialOwner::Node, expiry);
+        }
+        // While a CA is being replaced, the file has both, and the old one may expire.
+        let cas = certificate_expiries(node.ca_certificates().unwrap_or_default());
+        if let Some(expiry) = cas.max() {
+            expiries.insert(CredentialOwner::Ca, expiry);
+        }
+        for (user, status) in self.users.statuses() {
+            if let Some(KafkaCredentials::Certificate { certificate, .. }) =
+                status.in_use.as_deref()
+                && let Some(expiry) = chain_expiry(certificate.as_bytes())
+            {
+                expiries.insert(CredentialOwner::User(user), expiry);
+            }
+        }
+        self.expiry_metric.reset();
+        for (owner, expiry) in &expiries {
+            let metric = self.expiry_metric.with_label_values(&[owner.label()]);
+            metric.set(expiry.as_millis() / 1_000);
+        }
+        self.report.lock().expiries = expiries;
+    }
+}
+
+/// A chain is valid only while all its certificates are.
+fn chain_expiry(pem: &[u8]) -> Option<Timestamp> {
+    certificate_expiries(pem).min()
+}
+
+fn log_renewal(owner: &CredentialOwner) {
+    tracing::info!(
+        owner = owner.label(),
+        "new credentials for kafka are in use"
+    );
+}

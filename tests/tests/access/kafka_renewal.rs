@@ -20,8 +20,9 @@ use crate::streams;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// How long the first certificates are valid. The node must open all its clients within this time.
-const LIFETIME_SECONDS: u64 = 45;
+/// How long the first certificates are valid. The steps before their renewal wait for several checks of
+/// the files, which takes about 40 s.
+const LIFETIME_SECONDS: u64 = 90;
 /// In the year 2096.
 const LATE_EXPIRY: u64 = 4_000_000_000;
 
@@ -172,6 +173,8 @@ impl Load {
 
 /// Starts a Kafka whose listener [`TestKafka::sasl_bootstrap`] requires a client certificate instead.
 async fn start_kafka_with_tls(ca: &TestCa) -> TestKafka {
+    // Building the node must not use up the lifetime of a certificate.
+    sluice_tests::node_binary::node_binary().await.unwrap();
     let own = ca.issue();
     let one_line = |pem: &str| pem.replace('\n', " ");
     let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL:SSL";

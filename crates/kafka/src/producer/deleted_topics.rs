@@ -30,7 +30,13 @@ impl DeletedTopics {
         let deleted = statistics.topics.len() - existing;
         // A new producer must look up all existing topics again, so it has to free at least as many.
         let are_too_many = deleted > existing.max(MIN_LIMIT);
-        self.are_too_many.store(are_too_many, Ordering::Relaxed);
+        // Asynchronous requests would wait for these records, and freeing memory is not that urgent.
+        let topics = statistics.topics.values();
+        let mut partitions = topics.flat_map(|topic| topic.partitions.values());
+        let has_stuck_records =
+            partitions.any(|it| it.partition >= 0 && it.leader < 0 && it.msgq_cnt > 0);
+        self.are_too_many
+            .store(are_too_many && !has_stuck_records, Ordering::Relaxed);
     }
 
     /// Returns whether the producer should be replaced.

@@ -298,7 +298,14 @@ impl Producers {
             producer.init_producer_id(topic.as_str());
             Ok::<_, Error>(producer)
         });
-        let made = Arc::new(made.await??);
+        let made = match made.await? {
+            Ok(made) => Arc::new(made),
+            // On a full node, a producer that only holds deleted topics is better than none.
+            Err(error) => {
+                let present = slot.current().filter(|it| !it.has_fatal_error());
+                return present.ok_or(error);
+            }
+        };
         if slot.current().is_some_and(|it| it.has_fatal_error()) {
             inner.metrics.replaced.inc();
         }
@@ -354,8 +361,10 @@ impl Producers {
         let left = left.into_iter().filter_map(Result::ok);
         let left = left.filter_map(|count| usize::try_from(count).ok()).sum();
         for slot in slots {
-            // After the deadline, their records are given up like those that are left.
-            let _ = timeout_at(deadline.instant(), slot.wait_for_retired_producers()).await;
+            let waited = timeout_at(deadline.instant(), slot.wait_for_retired_producers()).await;
+            if waited.is_err() {
+                tracing::warn!("a replaced producer has not sent all its records");
+            }
         }
         left
     }

@@ -112,7 +112,15 @@ impl RecordWriter {
             let client = create_observed(&config, context, |_| {})?;
             Ok::<_, Error>(ClosedOnDrop::new(client, closer))
         });
-        Ok(Arc::clone(slot.insert(Arc::new(creating.await??))))
+        match creating.await? {
+            Ok(client) => Ok(Arc::clone(slot.insert(Arc::new(client)))),
+            // On a full node, the present producer serves until another one can be created.
+            Err(error) => {
+                let present = slot.clone();
+                let working = present.filter(|it| it.client().fatal_error().is_none());
+                working.ok_or(error)
+            }
+        }
     }
 
     /// Writes records, and returns the offset of each when all in-sync replicas have it.

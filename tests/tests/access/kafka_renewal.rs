@@ -83,7 +83,12 @@ impl Load {
         let session = client.subscribe(spec).await.expect(200);
         let (stream, stream_cursor) = streams::open(&client, &topic, "value_format=json").await;
         let queue = TestQueue::new(&client, &[&topic]);
-        queue.configure(json!({})).await.expect(200);
+        // A broker that has just restarted can be slow to respond.
+        eventually(DEADLINE, "the queue is created", async || {
+            let created = queue.configure(json!({})).await;
+            (created.status() == Some(200)).then_some(()).ok_or(created)
+        })
+        .await;
         Self {
             session: session.str_field("consumer_id").to_owned(),
             stream: Some(stream),
@@ -261,6 +266,11 @@ async fn certificates_for_kafka_are_renewed_under_load_and_work_after_the_old_on
     };
     tokio::join!(working, renewing);
 
+    // If the restart takes longer than the group waits, the sessions go back to their commits.
+    for load in &loads {
+        let committed = load.client.commit(&load.session, json!({})).await;
+        committed.expect(200);
+    }
     // New clients must not depend on the files either.
     fs::write(node_files.path("ca.crt"), TestCa::new().certificate()).unwrap();
     kafka.restart().await.unwrap();

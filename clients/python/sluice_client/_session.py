@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ._handlers import warn_of_blocked_loop
-from ._http import EXIT_TIMEOUT, Http, at_exit, pause, poll_wait_ms, repeat
+from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms, repeat
 from ._log import log
 from ._stop import Stop
 from ._types import (
@@ -141,16 +141,7 @@ class Session:
 
     async def _consume(self) -> Json | None:
         self._poll["after"] = self._cursor
-        attempt = 0
-        while True:
-            try:
-                return await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
-            except SluiceError as error:
-                # Kafka refuses the commit for a deleted topic, until the session notices the deletion.
-                if error.code != "partition_not_found":
-                    raise
-                await pause(error, attempt)
-                attempt += 1
+        return await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
 
     async def _advance(self, action: str, body: Json, **options: Any) -> Json | None:
         """Sends a request whose response has the next cursor. Returns `None` if the session has ended."""
@@ -178,7 +169,13 @@ class Session:
             up_to.setdefault(topic, {})[partition] = offset
         async with self._committing:
             body = {"cursor": self._cursor, "up_to": up_to}
-            done = (await send_commit("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
+            try:
+                done = (await send_commit("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
+            except SluiceError as error:
+                # After a rebalance, the new owners of the partitions read these records again.
+                if error.code != "partition_not_assigned":
+                    raise
+                return
         for (topic, partition), offset in processed.items():
             if str(partition) in done.get(topic, ()):
                 self._committed[topic, partition] = offset

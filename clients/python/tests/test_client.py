@@ -55,16 +55,17 @@ async def test_a_consumer_that_awaits_a_cancelled_task_fails_at_its_record(node,
             await client.consume(topic, handle, group=topic, auto_offset_reset="earliest")
 
 
-async def test_a_consumer_continues_after_a_commit_for_a_deleted_topic(node, topic):
-    async def refuse_once(request):
-        network.before.clear()
-        return httpx.Response(404, json={"type": "urn:sluice:error:partition_not_found", "code": "partition_not_found"})
+async def test_a_commit_whose_partitions_have_moved_is_no_failure(node, topic, caplog):
+    async def refuse(request):
+        code = "partition_not_assigned"
+        return httpx.Response(409, json={"type": f"urn:sluice:error:{code}", "code": code})
 
     node.write(topic, [7])
-    network = Network(consume=refuse_once)
+    network = Network(commit=refuse)
     async with AsyncClient(node.url, transport=network) as client:
-        records = client.records(topic, group=topic, auto_offset_reset="earliest")
-        assert (await anext(records)).value == 7
+        await client.consume(topic, lambda record: client.stop(), group=topic, auto_offset_reset="earliest")
+    assert network.bodies("commit")
+    assert "cannot commit" not in caplog.text
 
 
 async def test_a_stream_continues_at_once_on_a_new_connection(caplog):

@@ -105,15 +105,7 @@ export class Session {
   private async consume(signal: AbortSignal): Promise<Json> {
     this.pollBody.after = this.cursor;
     const request = { body: this.pollBody, signal, timeout: this.pollTimeout, isBulkRead: true };
-    for (let attempt = 0; ; attempt++) {
-      try {
-        return await this.advance("consume", request);
-      } catch (error) {
-        // Kafka refuses the commit for a deleted topic, until the session notices the deletion.
-        if (!hasCode(error, "partition_not_found")) throw error;
-        await this.http.pause(error as SluiceError, attempt, signal);
-      }
-    }
+    return await this.advance("consume", request);
   }
 
   private async close(): Promise<void> {
@@ -166,7 +158,11 @@ export class Session {
     }
     const body = { cursor: this.cursor, up_to };
     this.committing = this.http[sendCommit]("POST", `${this.path}/commit`, { ...limits, body });
-    const { offsets } = await this.committing;
+    const { offsets } = await this.committing.catch((error) => {
+      // After a rebalance, the new owners of the partitions read these records again.
+      if (!hasCode(error, "partition_not_assigned")) throw error;
+      return { offsets: {} };
+    });
     for (const [key, place] of processed) {
       if (this.processed.get(key) === place && offsets[place.topic]?.[place.partition]) this.processed.delete(key);
     }

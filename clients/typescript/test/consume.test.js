@@ -2,20 +2,16 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { newTopic, Spy } from "./support.js";
 
-test("a consumer continues after a commit for a deleted topic", async (t) => {
+test("a commit whose partitions have moved is no failure", async (t) => {
   const topic = await newTopic([7]);
   const spy = new Spy(t);
-  const problem = { type: "urn:sluice:error:partition_not_found", code: "partition_not_found" };
+  const problem = { type: "urn:sluice:error:partition_not_assigned", code: "partition_not_assigned" };
   spy.intercept = ({ kind }) => {
-    if (kind === "consume" && spy.bodies("consume").length === 1) return Response.json(problem, { status: 404 });
+    if (kind === "commit") return Response.json(problem, { status: 409 });
   };
-  const values = [];
-  function handle({ value }) {
-    values.push(value);
-    spy.client.stop();
-  }
-  await spy.client.consume(topic, handle, { group: topic, auto_offset_reset: "earliest" });
-  assert.deepEqual(values, [7]);
+  await spy.client.consume(topic, () => spy.client.stop(), { group: topic, auto_offset_reset: "earliest" });
+  assert.notDeepEqual(spy.bodies("commit"), []);
+  assert.deepEqual(spy.logged(/commit/), []);
 });
 
 test("a RegExp is refused with advice", async (t) => {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use actix_http::{HttpMessage, Request};
 use actix_web::HttpResponse;
 use actix_web::body::BoxBody;
-use actix_web::http::header::{CACHE_CONTROL, HeaderValue, VARY, WWW_AUTHENTICATE};
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERER, VARY, WWW_AUTHENTICATE};
+use actix_web::http::{Method, StatusCode, Uri};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::Caller;
@@ -25,7 +25,7 @@ use crate::connection::usage::{ConnectionUse, RequestPermit};
 use crate::connection::{
     SendState, allows_keep_alive, has_outdated_certificate, set_last_response, take_connection_data,
 };
-use crate::error::{Code, Origin, Problem};
+use crate::error::{Code, Origin, Problem, invalid_field};
 use crate::event_stream::{Framing, StreamStart, accept_last_event_id_parameter};
 use crate::reply::content_negotiation::{ContentEncoding, accepts};
 use crate::reply::{Reply, alertmanager};
@@ -290,6 +290,14 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
             refusal(Code::MethodNotAllowed, &detail).allow(&allowed),
         ));
     };
+    if is_redirected_post(path, route, http) {
+        let problem = invalid_field(
+            "Referer",
+            "shows that this GET follows a redirect, which has dropped the body of a POST: give the \
+             sender the final URL, or redirect with 308",
+        );
+        return Err(Box::new(Reply::problem(&problem, path.dialect)));
+    }
     let media_type = path.dialect.media_type;
     if route.response_type == ResponseType::Json && !accepts(media_type, http.headers()) {
         let detail = format!(
@@ -302,6 +310,24 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
         return Err(Box::new(refusal(Code::NotAcceptable, detail)));
     }
     Ok(route)
+}
+
+/// After 301 or 302, Go's client repeats a POST as a GET without the body, with the old URL as
+/// `Referer`. It would take a 200 to mean that its POST has succeeded.
+fn is_redirected_post(path: &PathRoutes, route: &Route, http: &Request) -> bool {
+    let Some(referer) = http.headers().get(REFERER) else {
+        return false;
+    };
+    if http.method() != Method::GET || path.route(&Method::POST).is_none() {
+        return false;
+    }
+    // Such a GET only lets senders check a URL, so its `Referer` cannot be that of a web page.
+    if route.access == RouteAccess::Public {
+        return true;
+    }
+    // A gateway may have removed a prefix from the path.
+    let old_url = Uri::try_from(referer.as_bytes());
+    old_url.is_ok_and(|old_url| old_url.path().ends_with(http.path()))
 }
 
 /// Returns who sends a request, if this caller can use the route and has not used up its limit.

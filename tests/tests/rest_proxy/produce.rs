@@ -13,6 +13,22 @@ use tokio::net::TcpStream;
 use super::{DEADLINE, Instance, expect_error, produce};
 
 #[tokio::test]
+async fn a_write_that_a_redirect_has_turned_into_a_get_is_refused() {
+    let topic = TestTopic::create_with(1, &[]).await;
+    let client = topic.client();
+    let path = format!("/topics/{}", topic.name());
+    let get_from = |referer: String| {
+        let request = client.request(Method::GET, &path);
+        let request = request.header("accept", "application/vnd.kafka.v2+json");
+        client.send(request.header("referer", referer))
+    };
+    let redirected = get_from(format!("http://gateway.example/kafka{path}"));
+    expect_error(redirected.await, 422, 422);
+    let from_page = get_from("https://shop.example/orders".to_owned());
+    from_page.await.expect(200);
+}
+
+#[tokio::test]
 async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
     let topic = TestTopic::create_with(2, &[("max.message.bytes", "2000")]).await;
     let client = topic.client();

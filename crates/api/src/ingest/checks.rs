@@ -1,9 +1,8 @@
 //! Responds to the requests with which senders check a URL before they use it. None writes a record.
 
-use actix_web::http::Method;
 use actix_web::http::header::{
-    CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, REFERER,
-    TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
+    CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use serde::Deserialize;
 use sluice_access_rules::SignatureScheme;
@@ -62,14 +61,6 @@ impl Input for Check {
         if has_length || headers.contains_key(TRANSFER_ENCODING) {
             // Its sender would take 200 to mean that the body is stored.
             errors.add("body", "must be sent with POST");
-        }
-        if request.method() == Method::GET && headers.contains_key(REFERER) {
-            // After 301 or 302, Go's client repeats a POST as such a GET, without the body.
-            errors.add(
-                "Referer",
-                "shows that this GET follows a redirect, which has dropped the body of a POST: give \
-                 the sender the final URL, or redirect with 308",
-            );
         }
         let mut parameters = form_urlencoded::parse(query.as_bytes());
         let challenge = parameters.find(|(name, _)| name == "hub.challenge");

@@ -46,8 +46,8 @@ struct SubscribeRequest {
     /// The topics to read: {min} to {max}, all different. Required without `topic_pattern`.
     topics: Option<SessionTopics>,
     /// Instead of `topics`: a regular expression for whole names. The session reads the matching
-    /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Those
-    /// are read from their beginning. Names that begin with `__` never match.
+    /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Topics
+    /// that appear later are read from their beginning. Names that begin with `__` never match.
     topic_pattern: Option<TopicPattern>,
     /// Where to start in a partition for which the group has no committed offset: `earliest`,
     /// `latest` or `none` (an error). The default is the node's `auto.offset.reset`; without it,

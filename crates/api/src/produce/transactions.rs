@@ -166,8 +166,8 @@ struct CursorField {
 #[schema(example = json!({"outcome": "written", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
 #[schema(as = TransactionResult)]
 struct TransactionResponse {
-    /// `written`: this request has written the records. `repeated`: an earlier one has, and this one
-    /// has written nothing. `superseded`, only for a session: this request has written nothing,
+    /// `written`: this request has written the records. `repeated`: an earlier attempt by the client
+    /// or by a node has. `superseded`, only for a session: this request has written nothing,
     /// because other requests or other members of the group process its input.
     #[schema(value_type = String, pattern = "^(written|repeated|superseded)$")]
     outcome: &'static str,

@@ -197,6 +197,21 @@ async fn an_epoch_that_may_have_moved_is_not_opened() {
     assert_eq!(node.host.epochs(&id(), FakeAction::Opened), [1, 3]);
 }
 
+/// Deletes a session, unless it has moved to another node.
+async fn delete_if_here(
+    ownership: &Ownership<FakeHost>,
+    id: &ConsumerId,
+) -> Result<Located<()>, Error> {
+    let deadline = default_deadline();
+    match ownership.find_to_delete(id, deadline, &FROM_CLIENT).await? {
+        Located::Here(session) => {
+            let deleting = ownership.delete_session(session, DeleteReason::Requested, deadline);
+            deleting.await.map(Located::Here)
+        }
+        Located::At(owner) => Ok(Located::At(owner)),
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
     for first in [0, 10, 25] {
@@ -210,18 +225,7 @@ async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
         let id = id();
         let delete = async {
             tokio::time::sleep(Duration::from_millis(first)).await;
-            let deadline = default_deadline();
-            match ownership
-                .find_to_delete(&id, deadline, &FROM_CLIENT)
-                .await?
-            {
-                Located::Here(session) => {
-                    let deleting =
-                        ownership.delete_session(session, DeleteReason::Requested, deadline);
-                    deleting.await.map(Located::Here)
-                }
-                Located::At(owner) => Ok(Located::At(owner)),
-            }
+            delete_if_here(&ownership, &id).await
         };
         let moving = handover::move_session(&node.ownership.core, session, other.clone());
         let (deleted, _) = tokio::join!(delete, moving);
@@ -246,13 +250,11 @@ async fn an_id_that_is_deleted_as_it_moves_is_free_when_its_taker_has_left_the_g
         let id = id();
         let delete = async {
             tokio::time::sleep(Duration::from_millis(first)).await;
-            ownership
-                .delete(&id, default_deadline(), &FROM_CLIENT)
-                .await
+            delete_if_here(&ownership, &id).await
         };
         let moving = handover::move_session(&node.ownership.core, session, new_owner.id.clone());
         let (deleted, has_moved) = tokio::join!(delete, moving);
-        if deleted.is_ok() {
+        if let Located::Here(()) = deleted.unwrap() {
             wait_until("the id is free", || node.registry.lookup(&id).is_none()).await;
             let left_at =
                 [&node, &new_owner].map(|node| node.host.epochs(&id, FakeAction::LeftGroup).len());

@@ -211,6 +211,7 @@ fn node_with_tls(kafka: &TestKafka, files: &PortFiles) -> TestNodeBuilder {
 }
 
 #[tokio::test]
+#[ignore = "waits until a certificate has expired: make soak"]
 async fn certificates_for_kafka_are_renewed_under_load_and_work_after_the_old_ones_have_expired() {
     let ca = TestCa::new();
     let kafka = start_kafka_with_tls(&ca).await;

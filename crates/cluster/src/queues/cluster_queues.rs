@@ -29,7 +29,9 @@ use crate::ownership::{self, Owner, RoutedRequest};
 
 /// The maximum time between two checks while a request waits for an owner.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
-const ACL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long Kafka may take to check a worker's ACLs. This can include the login of a new client, if
+/// the credentials were renewed while the worker waited.
+const ACL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of messages in a response.
 const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 

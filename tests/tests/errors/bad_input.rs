@@ -255,6 +255,8 @@ async fn limits_are_inclusive() {
     subscribe["group_id"] = json!("g".repeat(249));
     subscribe["consumer_id"] = json!("c".repeat(64));
     subscribe["session_timeout_ms"] = json!(3_600_000);
+    // So many names exceed the body limit of the other node.
+    let client = TestNode::shared().await.client();
     let refused = client.subscribe(&subscribe).await;
     assert_eq!(
         invalid_fields(&refused.expect_problem(422, "invalid_field")),

@@ -254,7 +254,7 @@ async fn an_id_that_is_deleted_as_it_moves_is_free_when_its_taker_has_left_the_g
         };
         let moving = handover::move_session(&node.ownership.core, session, new_owner.id.clone());
         let (deleted, has_moved) = tokio::join!(delete, moving);
-        if let Located::Here(()) = deleted.unwrap() {
+        if let Ok(Located::Here(())) = deleted {
             wait_until("the id is free", || node.registry.lookup(&id).is_none()).await;
             let left_at =
                 [&node, &new_owner].map(|node| node.host.epochs(&id, FakeAction::LeftGroup).len());

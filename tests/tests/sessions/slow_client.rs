@@ -8,7 +8,7 @@ use sluice_tests::{TestNode, TestTopic, eventually, unique};
 
 const RECORDS: usize = 120;
 /// All records together take more than twice the session timeout.
-const TIME_PER_RECORD: Duration = Duration::from_millis(80);
+const TIME_PER_RECORD: Duration = Duration::from_millis(160);
 
 #[tokio::test]
 async fn the_plain_loop_gets_through_and_the_diagnosis_says_what_to_set() {
@@ -17,7 +17,7 @@ async fn the_plain_loop_gets_through_and_the_diagnosis_says_what_to_set() {
     let client = topic.client();
     let group = unique("slow");
     // Without a `consumer_id`, only the group connects the sessions.
-    let options = json!({"group_id": group, "session_timeout_ms": 4_000});
+    let options = json!({"group_id": group, "session_timeout_ms": 8_000});
     let first = topic.subscribe(options.clone()).await;
     first.read(RECORDS).await;
     first.wait_until_gone().await;

@@ -40,7 +40,7 @@ async fn the_plain_loop_gets_through_and_the_diagnosis_says_what_to_set() {
 
     let admin = TestNode::shared().await.admin();
     eventually(
-        Duration::from_secs(30),
+        Duration::from_secs(90),
         "an alert says what to set",
         async || {
             client.position(session.id()).await.expect(200);

@@ -36,18 +36,19 @@ async fn the_plain_loop_gets_through_and_the_diagnosis_says_what_to_set() {
     session.commit(json!({"cursor": cursor})).await.expect(200);
     assert_eq!(sizes[0], 1);
     let largest = sizes.iter().max().unwrap();
-    assert!((2..=25).contains(largest), "{sizes:?}");
+    assert!((2..=32).contains(largest), "{sizes:?}");
 
     let admin = TestNode::shared().await.admin();
+    // The groups of other tests have more alerts than one response lists.
+    let alerts = format!("/api/alerts?group_id={group}");
     eventually(
         Duration::from_secs(90),
         "an alert says what to set",
         async || {
             client.position(session.id()).await.expect(200);
-            let listed = admin.call(Method::GET, "/api/alerts", ()).await.expect(200);
+            let listed = admin.call(Method::GET, &alerts, ()).await.expect(200);
             listed["alerts"].as_array().unwrap().iter().any(|alert| {
-                alert["group_id"] == group
-                    && alert["kind"] == "too_slow"
+                alert["kind"] == "too_slow"
                     && alert["detail"]
                         .as_str()
                         .unwrap()

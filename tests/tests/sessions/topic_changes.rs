@@ -291,9 +291,11 @@ async fn an_assigned_topic_without_a_subscription_is_not_read_and_an_alert_names
     let records = member.read(2).await;
     assert!(records.iter().all(|record| record["topic"] == own));
     let admin = TestNode::shared().await.admin();
+    // The groups of other tests have more alerts than one response lists.
+    let alerts = format!("/api/alerts?group_id={}", group.name);
     eventually(DEADLINE, "an alert names the topic", async || {
         assert!(member.poll().await.is_empty());
-        let listed = admin.call(Method::GET, "/api/alerts", ()).await.expect(200);
+        let listed = admin.call(Method::GET, &alerts, ()).await.expect(200);
         listed["alerts"].as_array().unwrap().iter().any(|alert| {
             alert["kind"] == "topics_left_out"
                 && alert["detail"].as_str().unwrap().contains(&foreign)

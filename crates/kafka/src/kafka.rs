@@ -51,8 +51,7 @@ impl Kafka {
     ///
     /// # Errors
     /// [`Error::Internal`]: a file with credentials cannot be read, librdkafka refuses a property,
-    /// threads cannot be started, or an address
-    /// or a certificate of the schema registry is not valid.
+    /// threads cannot be started, or an address or a certificate of the schema registry is not valid.
     pub fn start(
         config: Config,
         users: Arc<dyn KafkaUsers>,

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use sluice_access_rules::certificate_expiries;
@@ -27,6 +28,8 @@ use tokio::time::sleep;
 /// The time between two checks, as for the access file and the certificates of the ports. The files
 /// are read and compared, because Kubernetes replaces them by changing a link beside them.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A refused login takes seconds, and holds a thread that requests need too.
+const MAX_CONCURRENT_LOGINS: usize = 8;
 
 /// Whose credentials for Kafka a metric or an alert is about. `Display` is a phrase for alerts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,10 +69,12 @@ struct Report {
     faults: BTreeMap<CredentialOwner, Fault>,
 }
 
-struct Fault {
-    /// Whether the previous check has failed too. Before that, the files may just be being replaced,
-    /// one after the other.
-    is_confirmed: bool,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    /// The files may just be being replaced, one after the other.
+    FirstSeen,
+    /// The previous check has failed too.
+    Confirmed,
 }
 
 /// The task that renews the credentials for Kafka, and what it has found.
@@ -115,7 +120,10 @@ impl KafkaCredentialsWatch {
     /// Returns the owners whose files cannot be read, or with whose files no login succeeds.
     pub fn rejected(&self) -> Vec<CredentialOwner> {
         let report = self.report.lock();
-        let confirmed = report.faults.iter().filter(|(_, fault)| fault.is_confirmed);
+        let confirmed = report
+            .faults
+            .iter()
+            .filter(|(_, fault)| **fault == Fault::Confirmed);
         confirmed.map(|(owner, _)| owner.clone()).collect()
     }
 
@@ -126,9 +134,11 @@ impl KafkaCredentialsWatch {
             // First, because the logins of users may need its new CAs.
             results.insert(CredentialOwner::Node, self.renew_node().await);
             let users = self.users.statuses().into_iter();
-            // At the same time, because a refused login takes seconds.
             let renewals = users.map(|(user, status)| self.renew_user_with_owner(user, status));
-            results.extend(futures::future::join_all(renewals).await);
+            let renewals = futures::stream::iter(Vec::from_iter(renewals));
+            let renewing = renewals.buffer_unordered(MAX_CONCURRENT_LOGINS);
+            results.extend(renewing.collect::<Vec<_>>().await);
+            self.kafka.accounts.renew_clients().await;
             self.report_results(results);
             self.report_expiries();
             sleep(CHECK_INTERVAL).await;
@@ -199,16 +209,19 @@ impl KafkaCredentialsWatch {
                 .with_label_values(&[owner.label()]);
             let Err(error) = result else { continue };
             let previous = before.get(&owner);
-            if previous.is_some_and(|fault| !fault.is_confirmed) {
+            if previous == Some(&Fault::FirstSeen) {
                 tracing::error!(
                     owner = owner.label(),
                     error,
                     "the files with credentials for kafka are not used"
                 );
             }
-            let is_confirmed = previous.is_some();
-            metric.set(is_confirmed.into());
-            report.faults.insert(owner, Fault { is_confirmed });
+            let fault = match previous {
+                Some(_) => Fault::Confirmed,
+                None => Fault::FirstSeen,
+            };
+            metric.set((fault == Fault::Confirmed).into());
+            report.faults.insert(owner, fault);
         }
     }
 

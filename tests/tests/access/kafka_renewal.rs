@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fs;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::certificates::{PortFiles, TestCa};
@@ -211,6 +211,31 @@ fn node_with_tls(kafka: &TestKafka, files: &PortFiles) -> TestNodeBuilder {
 }
 
 #[tokio::test]
+async fn a_new_certificate_and_a_new_ca_replace_all_clients_and_no_request_fails() {
+    let ca = TestCa::new();
+    let kafka = start_kafka_with_tls(&ca).await;
+    let files = PortFiles::create(&ca);
+    let node = node_with_tls(&kafka, &files).start().await;
+    let client = node.client();
+    let mut load = Load::start(&kafka, client.clone()).await;
+    load.round().await;
+    let session = load.session.clone();
+    let epoch = async || client.describe(&session).await.expect(200)["epoch"].clone();
+    let first_epoch = epoch().await;
+
+    let cas = ca.certificate() + &TestCa::new().certificate();
+    fs::write(files.path("ca.crt"), cas).unwrap();
+    files.replace(&ca.issue_until(LATE_EXPIRY));
+    eventually(DEADLINE, "the session has a new client", async || {
+        load.round().await;
+        epoch().await != first_epoch
+    })
+    .await;
+    wait_for_expiry(&node.admin(), "node", LATE_EXPIRY).await;
+    load.round().await;
+}
+
+#[tokio::test]
 #[ignore = "waits until a certificate has expired: make soak"]
 async fn certificates_for_kafka_are_renewed_under_load_and_work_after_the_old_ones_have_expired() {
     let ca = TestCa::new();
@@ -337,6 +362,64 @@ async fn the_user_and_the_password_of_the_node_change_only_when_kafka_accepts_th
     produce(&of_alice, "none").await.expect(403);
     assert!(node.log_contains("the files with credentials for kafka are not used"));
     assert!(!node.log_contains("bob-sec"));
+}
+
+#[tokio::test]
+async fn accepted_records_are_written_if_a_password_changes_in_kafka_before_its_file() {
+    const USERS: [&str; 2] = ["shop", "billing"];
+    let kafka = TestKafka::builder()
+        .sasl()
+        .property("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")
+        .property(
+            "listener.name.sasl.scram-sha-512.sasl.jaas.config",
+            "org.apache.kafka.common.security.scram.ScramLoginModule required;",
+        )
+        .property("allow.everyone.if.no.acl.found", true);
+    let kafka = kafka.start().await;
+    let set_password_in_kafka = async |password| {
+        let changes = USERS.map(|user| kafka.add_scram_user(user, password));
+        try_join_all(changes).await.unwrap();
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("password");
+    set_password_in_kafka("old").await;
+    fs::write(&file, "old").unwrap();
+    // `shop` writes as the node, and `billing` as the Kafka user of its role.
+    let rules = format!(
+        "[role.shop]\nwrite = ['*']\n[role.billing]\nwrite = ['*']\nkafka = 'billing'\n\
+         [kafka.billing]\nusername = 'billing'\npassword_file = {file:?}"
+    );
+    let access = AccessFile::create(&USERS, &rules).unwrap();
+    let login = format!(
+        "[kafka]\npassword_file = {file:?}\n[kafka.properties]\nsasl.username = 'shop'\n\
+         security.protocol = 'sasl_plaintext'\nsasl.mechanisms = 'SCRAM-SHA-512'\n\
+         [kafka.producer]\ndelivery.timeout.ms = 120000"
+    );
+    let node = TestNode::builder().bootstrap(&kafka.sasl_bootstrap());
+    let node = node.config(&login).access(&access).start().await;
+    let produce = async |user, value, options: &[(&str, &str)]| {
+        let body = json!({"records": [{"value": value}]});
+        let client = access.client(user, &node.client());
+        client.produce(user, options, body).await
+    };
+    for user in USERS {
+        kafka.create_topic(user, 1).await.unwrap();
+        produce(user, 1, &[]).await.expect(200);
+    }
+
+    set_password_in_kafka("new").await;
+    for user in USERS {
+        // This needs a new producer, which cannot log in.
+        produce(user, 2, &[("async", "true")]).await.expect(202);
+    }
+    fs::write(&file, "new").unwrap();
+    for user in USERS {
+        eventually(DEADLINE, "the accepted record is written", async || {
+            kafka.read_all(user).await.unwrap().len() == 2
+        })
+        .await;
+        produce(user, 3, &[]).await.expect(200);
+    }
 }
 
 #[tokio::test]

@@ -45,8 +45,10 @@ impl Ownership {
             && session.is_active()
             && core.is_ours(&session)
             && !core.supervisor().is_paused(session.creation_stamp);
+        // Without a majority, a handover would only interrupt the session.
+        let has_lease = !core.identity.remaining_lease().is_zero();
         // Without Kafka, the new consumer could not start either.
-        if !is_available || !core.host.kafka.was_reachable().await {
+        if !is_available || !has_lease || !core.host.kafka.was_reachable().await {
             return;
         }
         let node = core.identity.node();

@@ -58,7 +58,7 @@ impl KafkaAccount {
     /// Changes to the login of this client. Requests that have begun finish with their clients.
     pub(super) fn replace_clients(&self, cluster: KafkaCluster) {
         self.current_cluster.replace(cluster);
-        self.producers.retire_all();
+        self.producers.retire_all(&self.login());
     }
 
     /// Records that a request uses the Kafka account now.

@@ -138,7 +138,7 @@ impl KafkaAccounts {
     }
 
     /// Gives all new clients these credentials of the node, and replaces those of its own account.
-    /// Other accounts follow at their next request.
+    /// Other accounts follow at [`renew_clients`](Self::renew_clients).
     ///
     /// # Errors
     /// [`Error::Internal`], [`Error::LimitReached`]. Nothing has changed then.
@@ -148,6 +148,29 @@ impl KafkaAccounts {
             ..AccountLogin::default()
         };
         self.change_login(&self.own, login).await
+    }
+
+    /// Replaces the clients of all accounts whose credentials have changed. A request would do that
+    /// too, but accepted records may need the new password before one comes.
+    pub async fn renew_clients(&self) {
+        let accounts = self.open.lock().clone();
+        for account in accounts {
+            // The account's next request gets this error.
+            let _ = self.renew_clients_of(&account).await;
+        }
+    }
+
+    async fn renew_clients_of(&self, account: &KafkaAccount) -> Result<(), Error> {
+        if account.has_login(&self.account_login(&account.identity)?) {
+            return Ok(());
+        }
+        let _guard = self.opening_lock.lock().await;
+        // Another request may have applied this or a newer login meanwhile.
+        let login = self.account_login(&account.identity)?;
+        if account.has_login(&login) {
+            return Ok(());
+        }
+        self.change_login(account, login).await
     }
 
     async fn change_login(&self, account: &KafkaAccount, login: AccountLogin) -> Result<(), Error> {
@@ -180,19 +203,19 @@ impl KafkaAccounts {
         if *identity == KafkaIdentity::NODE {
             return Ok(Arc::clone(&self.own));
         }
+        let account = match self.find(identity) {
+            Some(account) => account,
+            None => self.open_account(identity).await?,
+        };
+        self.renew_clients_of(&account).await?;
+        Ok(account)
+    }
+
+    async fn open_account(&self, identity: &KafkaIdentity) -> Result<Arc<KafkaAccount>, Error> {
         let login = self.account_login(identity)?;
-        if let Some(account) = self.find(identity)
-            && account.has_login(&login)
-        {
-            return Ok(account);
-        }
         let _guard = self.opening_lock.lock().await;
-        // Another request may have applied a newer login meanwhile.
-        let login = self.account_login(identity)?;
+        // Another request may have opened it meanwhile.
         if let Some(account) = self.find(identity) {
-            if !account.has_login(&login) {
-                self.change_login(&account, login).await?;
-            }
             return Ok(account);
         }
         self.free_capacity(identity)?;

@@ -96,18 +96,7 @@ impl KafkaConsumer {
     /// Uses the password of this login, if it has one, for broker connections that are opened later.
     /// Certificates cannot be replaced.
     pub fn set_password(&self, config: &Config, login: &AccountLogin) {
-        let mut settings = base_config(config);
-        if login.apply(&mut settings).is_err() {
-            return;
-        }
-        let username = settings.get("sasl.username");
-        let Some((username, password)) = username.zip(settings.get("sasl.password")) else {
-            return;
-        };
-        let client = self.consumer().client();
-        if let Err(error) = client.sasl_set_credentials(username, password) {
-            tracing::warn!(%error, "a kafka consumer does not accept its new password");
-        }
+        login.set_password(self.consumer().client(), base_config(config));
     }
 
     /// Checks whether the consumer has a valid token, if it logs in with one.

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use rdkafka::ClientConfig;
+use rdkafka::client::Client;
+use rdkafka::{ClientConfig, ClientContext};
 use sluice_types::KafkaUserName;
 
 use super::NodeCredentials;
@@ -109,6 +110,25 @@ impl AccountLogin {
             client.set("client.id", client_id);
         }
         Ok(())
+    }
+
+    /// Makes a running client use the password of this login, if it has one, for the connections that
+    /// it opens later. `settings` are the client's, without a login.
+    pub(crate) fn set_password(
+        &self,
+        client: &Client<impl ClientContext>,
+        mut settings: ClientConfig,
+    ) {
+        if self.apply(&mut settings).is_err() {
+            return;
+        }
+        let username = settings.get("sasl.username");
+        let Some((username, password)) = username.zip(settings.get("sasl.password")) else {
+            return;
+        };
+        if let Err(error) = client.sasl_set_credentials(username, password) {
+            tracing::warn!(%error, "a kafka client does not accept its new password");
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use super::config::Linger;
 use super::kafka_producer::KafkaProducer;
 use super::record::Compression;
 use super::topic_cache::TopicCache;
-use crate::client::CurrentCluster;
+use crate::client::{AccountLogin, CurrentCluster};
 
 /// From this number of open requests on, they are faster if their records share batches. With
 /// fewer, each would only take longer.
@@ -70,9 +70,10 @@ impl AccountProducers {
         codecs.flat_map(|codec| [&codec.configured, &codec.short])
     }
 
-    /// Makes later requests create new producers. The present ones still send their records.
-    pub(crate) fn retire_all(&self) {
-        self.slots().for_each(ProducerSlot::retire);
+    /// Makes later requests create producers with the account's new login. The present ones still
+    /// send their records.
+    pub(crate) fn retire_all(&self, new_login: &AccountLogin) {
+        self.slots().for_each(|slot| slot.retire(new_login));
     }
 }
 
@@ -122,7 +123,11 @@ impl ProducerSlot {
     }
 
     /// Takes the producer out. It is closed when its last request has ended and its queue is empty.
-    pub(super) fn retire(&self) {
+    pub(super) fn retire(&self, new_login: &AccountLogin) {
+        // Kafka may already refuse the old password: SCRAM keeps only one for a user.
+        if let Some(producer) = self.current() {
+            producer.set_password(new_login);
+        }
         self.replace(None);
     }
 

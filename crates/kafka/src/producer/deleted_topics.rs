@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rdkafka::Statistics;
 
 /// How many deleted topics any producer may keep.
-const MIN_LIMIT: usize = 32;
+const ALWAYS_TOLERATED: usize = 32;
 
 /// What the statistics of a producer have shown about its deleted topics.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl DeletedTopics {
             .count();
         let deleted = statistics.topics.len() - existing;
         // A new producer must look up all existing topics again, so it has to free at least as many.
-        let are_too_many = deleted > existing.max(MIN_LIMIT);
+        let are_too_many = deleted > existing.max(ALWAYS_TOLERATED);
         // Asynchronous requests would wait for these records, and freeing memory is not that urgent.
         let topics = statistics.topics.values();
         let mut partitions = topics.flat_map(|topic| topic.partitions.values());

@@ -10,6 +10,7 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, DeliveryResult, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
+use rdkafka::util::Timeout;
 use rdkafka::{ClientConfig, Statistics};
 use sluice_runtime::{BlockingPool, Headroom};
 use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
@@ -22,12 +23,11 @@ use super::delivery::PendingRecord;
 use super::delivery_error::{self, WriteStatus};
 use super::metrics::{ProducerMetrics, SentByteCounters};
 use super::record::{RecordError, RecordMetadata};
-use crate::client::{self, CircuitBreaker, LibrdkafkaClient, RefusedLogins, ffi};
+use crate::client::{self, AccountLogin, CircuitBreaker, LibrdkafkaClient, RefusedLogins, ffi};
 use crate::{Error, Kafka};
 
-/// How long a replaced producer may continue to send its records. This is longer than a record is
-/// tried.
-const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(40);
+/// How much longer than its delivery timeout a replaced producer is kept for its last records.
+const DROP_FLUSH_MARGIN: Duration = Duration::from_secs(12);
 
 /// The shortest time between two searches for withdrawn records.
 pub(super) const WITHDRAW_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,6 +72,8 @@ const INIT_TIMEOUT: Duration = Duration::from_millis(250);
 /// sends the records in its queue, on the blocking pool.
 pub(super) struct KafkaProducer {
     producer: Option<LibrdkafkaClient<ThreadedProducer<DeliveryContext>>>,
+    /// Its properties, without a login.
+    settings: ClientConfig,
     blocking: BlockingPool,
     next_withdrawal: Mutex<Instant>,
     is_withdrawal_scheduled: AtomicBool,
@@ -82,7 +84,13 @@ pub(super) struct KafkaProducer {
 
 impl KafkaProducer {
     /// Creates a producer. Blocks for a short time.
-    pub(super) fn new(client: &ClientConfig, resources: ProducerResources) -> Result<Self, Error> {
+    pub(super) fn new(
+        settings: ClientConfig,
+        login: &AccountLogin,
+        resources: ProducerResources,
+    ) -> Result<Self, Error> {
+        let mut client = settings.clone();
+        login.apply(&mut client)?;
         let _admission = client::admit_client(Headroom::NEEDED)?;
         let codec = client.get("compression.codec").unwrap_or("none");
         let context = |refused_logins| DeliveryContext {
@@ -95,17 +103,23 @@ impl KafkaProducer {
             has_embedded_broker: resources.has_embedded_broker,
         };
         Ok(Self {
-            producer: Some(ffi::create_observed(client, context, |_| {})?),
+            producer: Some(ffi::create_observed(&client, context, |_| {})?),
+            settings,
             blocking: resources.blocking,
             next_withdrawal: Mutex::new(Instant::now()),
             is_withdrawal_scheduled: AtomicBool::new(false),
-            delivery_timeout: delivery_timeout(client),
+            delivery_timeout: delivery_timeout(&client),
             flush_guard: Mutex::default(),
         })
     }
 
     fn producer(&self) -> &ThreadedProducer<DeliveryContext> {
         self.producer.as_ref().expect("taken only by drop")
+    }
+
+    /// Uses the password of this login, if it has one, for connections that are opened later.
+    pub(super) fn set_password(&self, login: &AccountLogin) {
+        login.set_password(self.producer().client(), self.settings.clone());
     }
 
     /// Puts a record into the producer's queue. Does not wait. If this is not possible, returns the
@@ -238,9 +252,13 @@ impl Drop for KafkaProducer {
     fn drop(&mut self) {
         if let Some(producer) = self.producer.take() {
             let flush_guard = self.flush_guard.get_mut().take();
+            let wait = match self.delivery_timeout {
+                Some(timeout) => Timeout::After(timeout + DROP_FLUSH_MARGIN),
+                None => Timeout::Never,
+            };
             // The call continues when the future is dropped.
             drop(self.blocking.run(move || {
-                let _ = producer.flush(DROP_FLUSH_TIMEOUT);
+                let _ = producer.flush(wait);
                 drop(flush_guard);
             }));
         }

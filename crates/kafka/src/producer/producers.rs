@@ -60,13 +60,10 @@ impl Producers {
         let metrics = Arc::new(metrics);
         if !kafka.config.properties.is_empty() || !config.properties.is_empty() {
             // If librdkafka accepts the short linger, it also accepts none.
-            let mut client = config.client_config(&kafka.config, Compression::None, Linger::Short);
+            let settings = config.client_config(&kafka.config, Compression::None, Linger::Short);
             let login = kafka.accounts.own().login();
-            login.apply(&mut client)?;
-            drop(KafkaProducer::new(
-                &client,
-                ProducerResources::new(kafka, &metrics),
-            )?);
+            let resources = ProducerResources::new(kafka, &metrics);
+            drop(KafkaProducer::new(settings, &login, resources)?);
         }
         Ok(Self(Arc::new(ProducersInner {
             budget: Budget::bytes(config.max_buffer_bytes)
@@ -286,15 +283,15 @@ impl Producers {
             return Ok(producer);
         }
         Feature::IdempotentProducers.require(account.cluster().native())?;
-        let mut client = inner
+        let settings = inner
             .config
             .client_config(&inner.kafka.config, compression, linger);
         let login = account.login();
-        login.apply(&mut client)?;
+        let first_login = login.clone();
         let resources = ProducerResources::new(&inner.kafka, &inner.metrics);
         let topic = topic.clone();
         let made = inner.kafka.blocking.run(move || {
-            let producer = KafkaProducer::new(&client, resources)?;
+            let producer = KafkaProducer::new(settings, &first_login, resources)?;
             producer.init_producer_id(topic.as_str());
             Ok::<_, Error>(producer)
         });
@@ -312,7 +309,7 @@ impl Producers {
         slot.set(Arc::clone(&made));
         if !account.has_login(&login) {
             // The credentials have changed while it was created.
-            slot.retire();
+            slot.retire(&account.login());
         }
         Ok(made)
     }

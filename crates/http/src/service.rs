@@ -35,7 +35,7 @@ use crate::request::record::RequestRecord;
 use crate::request::span::{RequestLabels, note_outcome, request_id};
 use crate::request::times::times_before_parsing;
 use crate::route::table::{PathRoutes, RouteTable, decoded_path, parameter};
-use crate::route::{Entrance, PortKind, ResponseType, Route, RouteAccess};
+use crate::route::{Activity, Entrance, PortKind, ResponseType, Route, RouteAccess, WhenBusy};
 use crate::state::AppState;
 use crate::tls::ClientCertificate;
 
@@ -293,8 +293,8 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
     if is_redirected_post(path, route, http) {
         let problem = invalid_field(
             "Referer",
-            "shows that this GET follows a redirect, which has dropped the body of a POST: give the \
-             sender the final URL, or redirect with 308",
+            "shows that this GET follows a redirect, so it may have been a POST whose body was \
+             dropped: give the client the final URL. If it only writes, a redirect with 308 works too",
         );
         return Err(Box::new(Reply::problem(&problem, path.dialect)));
     }
@@ -313,17 +313,24 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
 }
 
 /// After 301 or 302, Go's client repeats a POST as a GET without the body, with the old URL as
-/// `Referer`. It would take a 200 to mean that its POST has succeeded.
+/// `Referer`. It would take a 200 to mean that its records are stored. A GET that was redirected looks
+/// the same, so only the paths that write records refuse it.
 fn is_redirected_post(path: &PathRoutes, route: &Route, http: &Request) -> bool {
     let Some(referer) = http.headers().get(REFERER) else {
         return false;
     };
-    if http.method() != Method::GET || path.route(&Method::POST).is_none() {
+    let post = path.route(&Method::POST);
+    let writes_records = post.is_some_and(|it| it.when_busy == WhenBusy::Refuse(Activity::Write));
+    if http.method() != Method::GET || !writes_records {
         return false;
     }
     // Such a GET only lets senders check a URL, so its `Referer` cannot be that of a web page.
     if route.access == RouteAccess::Public {
         return true;
+    }
+    // A browser names its page, which can have the same path.
+    if http.headers().contains_key("sec-fetch-site") {
+        return false;
     }
     // A gateway may have removed a prefix from the path.
     let old_url = Uri::try_from(referer.as_bytes());

@@ -26,6 +26,11 @@ async fn a_write_that_a_redirect_has_turned_into_a_get_is_refused() {
     expect_error(redirected.await, 422, 422);
     let from_page = get_from("https://shop.example/orders".to_owned());
     from_page.await.expect(200);
+    let request = client.request(Method::GET, &path);
+    let request = request.header("accept", "application/vnd.kafka.v2+json");
+    let request = request.header("referer", format!("https://shop.example{path}"));
+    let from_same_path = client.send(request.header("sec-fetch-site", "same-origin"));
+    from_same_path.await.expect(200);
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 //! A client that needs longer for a response than its session lasts can never commit, and would get
 //! the same response in each new session. So after a session has expired with uncommitted records, the
 //! next sessions of its group begin with one record. Each time that the client returns, the limit
-//! doubles, up to what the client processes in half of the session timeout. It is lifted when it reaches
-//! the client's own `max_records`.
+//! doubles, up to what the client processes in about half of the session timeout. It is lifted when it
+//! reaches the client's own `max_records`.
 //!
 //! ```text
 //!   500 records, expired ─► 1 ─► 2 ─► 4 ─► … ─► 128 ─► 250 ─► 250       at 60 ms for a record
@@ -17,12 +17,19 @@ use tokio::time::Instant;
 
 use crate::SlowClient;
 
+/// After so many responses with a limit of one record, the next has two. Only that shows whether the
+/// client's time goes into its records, or into a pause between its polls.
+const RETURNS_BEFORE_PROBE: u32 = 10;
+
 pub(super) struct Pace {
     /// The limit of the group when the session was opened.
     initial_limit: Option<NonZeroU32>,
     limit: Option<NonZeroU32>,
-    /// How long a response should keep the client busy at most.
-    target_time: Duration,
+    session_timeout: Duration,
+    /// How long the client needed for the latest response with one record, including any pause.
+    single_record_time: Duration,
+    /// How often in a row the limit has stayed at one record.
+    returns_at_one: u32,
     /// The response that the client is processing, while there is a limit.
     held: Option<HeldResponse>,
     slow_client: Option<SlowClient>,
@@ -48,7 +55,9 @@ impl Pace {
         Self {
             initial_limit: limit,
             limit,
-            target_time: session_timeout / 2,
+            session_timeout,
+            single_record_time: Duration::ZERO,
+            returns_at_one: 0,
             held: None,
             slow_client: None,
         }
@@ -74,13 +83,20 @@ impl Pace {
         let (Some(held), Some(limit)) = (self.held.take(), self.limit) else {
             return;
         };
-        let time_per_record = held.sent_at.elapsed() / held.records.max(1);
-        // Rounded up, so that a fixed pause between polls does not hold the limit at one record.
-        let affordable = (self.target_time.as_nanos()).div_ceil(time_per_record.as_nanos().max(1));
-        let affordable = u32::try_from(affordable).unwrap_or(u32::MAX).max(1);
+        let elapsed = held.sent_at.elapsed();
+        let time_per_record = if held.records > 1 {
+            elapsed.saturating_sub(self.single_record_time) / (held.records - 1)
+        } else {
+            self.single_record_time = elapsed;
+            elapsed
+        };
+        // Further records may take half of the time that the first one leaves.
+        let spare_time = self.session_timeout.saturating_sub(self.single_record_time) / 2;
+        let further = spare_time.as_nanos() / time_per_record.as_nanos().max(1);
+        let affordable = u32::try_from(further + 1).unwrap_or(u32::MAX);
         // A small response does not show that the client can take more than the limit.
         let doubled = held.records.saturating_mul(2);
-        let next = doubled.max(limit.get()).min(affordable);
+        let next = self.with_probe(doubled.max(limit.get()).min(affordable));
         let is_slow = affordable < doubled.min(held.requested);
         self.slow_client = is_slow.then_some(SlowClient {
             time_per_record,
@@ -91,6 +107,20 @@ impl Pace {
         } else {
             None
         };
+    }
+
+    /// Returns this limit, or two records if it has been one for long enough.
+    fn with_probe(&mut self, limit: u32) -> u32 {
+        if limit > 1 {
+            self.returns_at_one = 0;
+            return limit;
+        }
+        self.returns_at_one += 1;
+        if self.returns_at_one < RETURNS_BEFORE_PROBE {
+            return 1;
+        }
+        self.returns_at_one = 0;
+        2
     }
 
     /// Returns the client's speed if that keeps its responses from growing.
@@ -142,6 +172,17 @@ mod tests {
         let learned = LimitChange::Set(NonZeroU32::new(250));
         assert_eq!(pace.change_for_group(), learned);
         assert_eq!(sizes(&mut pace, 20_000).await[1..], [1; 10]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_pause_between_polls_does_not_keep_responses_small() {
+        let mut pace = Pace::new(Some(NonZeroU32::MIN), TIMEOUT);
+        for _ in 0..RETURNS_BEFORE_PROBE + 8 {
+            pace.note_response(pace.max_records(REQUESTED), REQUESTED);
+            tokio::time::advance(Duration::from_secs(20)).await;
+            pace.note_return();
+        }
+        assert_eq!(pace.change_for_group(), LimitChange::Set(None));
     }
 
     #[tokio::test(start_paused = true)]

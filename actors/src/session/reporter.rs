@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use sluice_kafka::member::{CommitKind, CommitOutcome, CommitResult, REQUEST_TIMEOUT};
 use sluice_runtime::{Admission, Count, Deadline, Reservation};
-use sluice_types::Offsets;
+use sluice_types::{AssignmentMode, Offsets, TopicSelector};
 use tokio::time::Instant;
 
 use super::Member;
@@ -98,6 +98,16 @@ impl Reporter {
         self.left_out = left_out;
     }
 
+    /// Returns what the session's pattern leaves out. That is no longer updated without a pattern.
+    fn left_out(&self, setup: &Setup, member: &Member) -> LeftOutTopics {
+        let has_pattern = matches!(setup.spec.options.selector, Some(TopicSelector::Pattern(_)));
+        if has_pattern && member.metadata.mode == AssignmentMode::Subscribed {
+            self.left_out.clone()
+        } else {
+            LeftOutTopics::default()
+        }
+    }
+
     /// Notes that a poll has failed for lack of a schema.
     pub(super) fn note_missing_schema(&mut self) {
         self.last_poll = PollOutcome::NoSchema;
@@ -145,7 +155,7 @@ impl Reporter {
             reaches_kafka: !member.brokers_down,
             kafka_error: member.kafka_error.as_ref().map(ToString::to_string),
             partitions: partitions.collect(),
-            left_out: self.left_out.clone(),
+            left_out: self.left_out(setup, member),
             unsubscribed,
             slow_client: activity.slow_client,
         });

@@ -69,8 +69,8 @@ pub trait ResponseWriter: Debug + Send + Sync {
 pub struct MinResponse {
     /// The bytes of keys, values and headers.
     pub record_bytes: u64,
-    /// A smaller response is sent when no further record has arrived for this long.
-    pub idle_gap: Duration,
+    /// A smaller response is sent this long after its first record.
+    pub max_wait: Duration,
 }
 
 /// What a session knows about a response after its last record.

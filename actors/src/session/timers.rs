@@ -35,8 +35,8 @@ pub(super) enum Timer {
     NextTurn,
     /// A shared poll has waited long enough for the session to join its group.
     JoinTimeout(PollId),
-    /// A shared poll may have waited long enough for a further record.
-    IdleGap(PollId),
+    /// A poll may have waited long enough for further records.
+    Gathering(PollId),
     /// A poll has waited long enough for records of the partitions that can be read.
     OutOfRange(PollId),
     ConversionIdle(ConversionId),

@@ -17,14 +17,16 @@ const AUTO_COMMIT: &[&str] = &["enable.auto.commit", "auto.commit.enable"];
 const AUTO_COMMIT_INTERVAL: &[&str] = &["auto.commit.interval.ms"];
 const ISOLATION_LEVEL: &[&str] = &["isolation.level"];
 const MAX_POLL_RECORDS: &[&str] = &["max.poll.records"];
+const FETCH_MIN_BYTES: &[&str] = &["fetch.min.bytes"];
 const COMPRESSION: &[&str] = &["compression.type", "compression.codec"];
 
-const CONSUMER_PROPERTIES: [&[&str]; 5] = [
+const CONSUMER_PROPERTIES: [&[&str]; 6] = [
     OFFSET_RESET,
     AUTO_COMMIT,
     AUTO_COMMIT_INTERVAL,
     ISOLATION_LEVEL,
     MAX_POLL_RECORDS,
+    FETCH_MIN_BYTES,
 ];
 
 /// The settings of requests that do not choose their own.
@@ -40,6 +42,8 @@ pub struct RequestDefaults {
     pub isolation_level: IsolationLevel,
     /// `max.poll.records`, for consumer instances.
     pub max_poll_records: u32,
+    /// `fetch.min.bytes`, for consumer instances.
+    pub fetch_min_bytes: u32,
     /// `compression.type`, for all records that clients write.
     pub compression: Compression,
 }
@@ -81,6 +85,9 @@ impl RequestDefaults {
             max_poll_records: reader
                 .take(MAX_POLL_RECORDS, &number(1..=10_000))
                 .unwrap_or(500),
+            fetch_min_bytes: reader
+                .take(FETCH_MIN_BYTES, &number(0..=100_000_000))
+                .unwrap_or(0),
             compression: reader.take(COMPRESSION, &codecs).unwrap_or_default(),
         }
     }
@@ -147,7 +154,7 @@ mod tests {
             "[kafka.properties]\nauto.offset.reset = 'none'\ncompression.codec = 'lz4'\n\
              [kafka.consumer]\nauto.offset.reset = 'earliest'\nauto.commit.enable = false\n\
              auto.commit.interval.ms = 100\nisolation.level = 'read_uncommitted'\n\
-             max.poll.records = 7",
+             max.poll.records = 7\nfetch.min.bytes = 9",
         )
         .unwrap();
         let defaults = &config.defaults;
@@ -156,6 +163,7 @@ mod tests {
         assert_eq!(defaults.auto_commit_interval_ms, 100);
         assert_eq!(defaults.isolation_level, IsolationLevel::ReadUncommitted);
         assert_eq!(defaults.max_poll_records, 7);
+        assert_eq!(defaults.fetch_min_bytes, 9);
         assert_eq!(defaults.compression, Compression::Lz4);
         let client = config.kafka.client_config();
         assert!(client.properties.is_empty() && client.consumer_properties.is_empty());

@@ -79,7 +79,7 @@ impl CrashLoops {
                 is_loop(at, *offset, count.saturating_sub(explained))
             });
             let count = loops.map(|(_, (count, _))| count).max()?;
-            // After an expiry the responses begin with one record, so a client that is only slow gets on.
+            // After an expiry the responses begin with one record, so a client that is only slow advances.
             let detail = if stops.expiries >= *count {
                 format!(
                     "The session has expired {count} times before its client committed, even with smaller responses. If the client still runs, one record takes longer than session_timeout_ms: raise that. Otherwise it crashes: see its log."

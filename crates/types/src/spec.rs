@@ -194,6 +194,15 @@ impl SessionSpec {
     pub fn topic_set(&self) -> BTreeSet<&TopicName> {
         self.topics.iter().collect()
     }
+
+    /// Takes the roles of the principal's latest credential, which new topics may need.
+    pub fn update_roles(&mut self, latest: Option<&Principal>) {
+        if let (Some(stored), Some(latest)) = (&mut self.principal, latest)
+            && stored.name == latest.name
+        {
+            stored.clone_from(latest);
+        }
+    }
 }
 
 impl PartialEq for SessionSpec {

@@ -237,7 +237,7 @@ impl Session {
             self.handover = None;
         }
         self.mode = AssignmentMode::Subscribed;
-        self.update_roles(&new.spec);
+        self.spec.update_roles(new.spec.principal.as_ref());
         self.spec = SessionSpec {
             principal: self.spec.principal.take(),
             group_id: self.spec.group_id.clone(),
@@ -257,19 +257,10 @@ impl Session {
         }
         self.seek_seq = seq;
         self.update_topics(&new);
-        self.update_roles(&new.spec);
+        self.spec.update_roles(new.spec.principal.as_ref());
         self.spec.topics = new.spec.topics;
         self.spec.options = new.spec.options;
         true
-    }
-
-    /// Takes the roles of the principal's latest credential, which the new topics may need.
-    fn update_roles(&mut self, new: &SessionSpec) {
-        if let (Some(stored), Some(latest)) = (&mut self.spec.principal, &new.principal)
-            && stored.name == latest.name
-        {
-            stored.clone_from(latest);
-        }
     }
 
     /// Forgets what is stored about the topics that `new` removes, and adds the facts about new ones.

@@ -261,6 +261,35 @@ async fn a_session_outlives_the_tokens_of_its_client_and_the_keys_of_their_issue
 }
 
 #[tokio::test]
+async fn a_pattern_selects_with_the_roles_of_the_latest_subscribe() {
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let kafka = TestKafka::shared().await;
+    let rules = token_rules(&issuer, "key") + "[role.shop]\nread = ['shop.*']";
+    let node = NodeWithAccessFile::start(TestNode::builder().kafka(kafka), &rules).await;
+    let id = unique("session");
+    let [of_billing, of_shop] = ["billing", "shop"].map(|team| format!("{team}.{id}"));
+    for topic in [&of_billing, &of_shop] {
+        kafka.create_topic(topic, 1).await.unwrap();
+    }
+    let subscribe_with = async |roles: Value| {
+        let client = SessionClient {
+            client: node.node.client(),
+            credential: issuer.token(json!({"sub": "app", "realm_access": {"roles": roles}})),
+            session: &id,
+        };
+        let body = json!({"consumer_id": id, "group_id": id, "topic_pattern": format!(".*{id}")});
+        let subscribed = client.post("/api/consumers/subscribe", &body).await;
+        subscribed.expect(200)["topics"].clone()
+    };
+    assert_eq!(
+        subscribe_with(json!(["billing"])).await,
+        json!([of_billing])
+    );
+    let topics = subscribe_with(json!(["billing", "shop"])).await;
+    assert_eq!(topics, json!([of_billing, of_shop]));
+}
+
+#[tokio::test]
 async fn tokens_are_checked_with_known_keys_while_the_issuer_is_away() {
     let issuer = TestTokenIssuer::start().await.unwrap();
     let node = NodeWithAccessFile::without_kafka(&token_rules(&issuer, "key")).await;

@@ -71,6 +71,33 @@ async fn a_queue_retries_redrives_and_begins_again_after_its_deletion() {
 }
 
 #[tokio::test]
+async fn a_topic_that_appears_while_its_group_has_no_session_is_read_from_its_beginning() {
+    let client = node().await.client();
+    let group = unique("g");
+    let create_topic_with_record = async |suffix: &str| {
+        let topic = format!("{group}.{suffix}");
+        let body = json!({"topic": topic, "partitions": 1});
+        let created = client.call(Method::POST, "/api/topics", body).await;
+        created.expect(201);
+        let record = json!({"records": [{"value": 1}]});
+        client.produce(&topic, &[], record).await.expect(200);
+        topic
+    };
+    let by_pattern = json!({"group_id": group, "topic_pattern": format!(r"{group}\..*")});
+    create_topic_with_record("old").await;
+    let first = subscribe(&client, by_pattern.clone()).await;
+    client.delete(&first).await.expect(204);
+
+    let new = create_topic_with_record("new").await;
+    let second = subscribe(&client, by_pattern).await;
+    let polled = client.consume(&second, json!({"timeout_ms": 30_000})).await;
+    let polled = polled.expect(200);
+    assert_eq!(polled.records().len(), 1);
+    assert_eq!(polled.records()[0]["topic"], new);
+    client.delete(&second).await.expect(204);
+}
+
+#[tokio::test]
 async fn the_dev_node_says_what_it_is_has_records_and_ends_cleanly() {
     let node = start().await;
     for expected in [

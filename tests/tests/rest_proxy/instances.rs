@@ -1,5 +1,7 @@
 //! Tests consumer instances.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
@@ -436,4 +438,25 @@ async fn a_poll_waits_for_the_minimum_of_bytes_until_its_time_is_over() {
     };
     let (count, ()) = tokio::join!(poll(60_000), writing);
     assert_eq!(count, 3);
+}
+
+#[tokio::test]
+async fn a_trickle_of_records_does_not_prolong_the_wait_for_the_minimum_of_bytes() {
+    let topic = TestTopic::create(1).await;
+    let settings = json!({"fetch.min.bytes": 1_000_000, "consumer.request.timeout.ms": 2_000,
+                          "max.poll.records": 10_000});
+    let instance = Instance::create(topic.client(), settings).await;
+    instance.subscribe(&[topic.name()]).await;
+    let trickle = async {
+        let mut interval = tokio::time::interval(Duration::from_millis(100));
+        loop {
+            interval.tick().await;
+            write(topic.kafka(), topic.name(), &["small"]).await;
+        }
+    };
+    let polled = tokio::select! {
+        polled = instance.get("/records?timeout=300000") => polled,
+        _ = tokio::time::timeout(DEADLINE, trickle) => panic!("the poll still waits"),
+    };
+    assert!(!polled.expect(200).json.as_array().unwrap().is_empty());
 }

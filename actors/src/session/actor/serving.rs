@@ -6,28 +6,24 @@
 //!                     └──────────────┴─► time_out_poll ─► send_empty, or an error
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_formats::{DetachedRecord, PayloadWriter, SchemaId};
-use sluice_kafka::Error;
 use sluice_kafka::member::{AssignmentStatus, FetchSummary, GroupConnection, no_broker_error};
 use sluice_runtime::work::Stop;
-use sluice_types::Limit;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Ctx, SessionActor, set_single_timer, set_timer};
-use crate::session::Member;
 use crate::session::conversions::{self, ConversionId};
 use crate::session::deliveries::EMPTY_RESPONSE;
 use crate::session::filler::{Encoding, Filler, Obstacle, ResponseLimits, Turn};
 use crate::session::mailbox::SessionReply;
 use crate::session::operations::OpSource;
+use crate::session::polls::failure::{await_reconnect, out_of_range_error, read_error};
 use crate::session::polls::kind::PollKind;
 use crate::session::polls::{Awaited, PollId, WaitingPoll, cursor_of};
 use crate::session::prefetch::{remaining_refetch_time, unread_offsets};
 use crate::session::response::{ResponseBuilder, ResponseSummary};
-use crate::session::setup::Setup;
 use crate::session::timers::Timer;
 use crate::{PollRequest, PollResponse, SessionError, SharedPoll};
 
@@ -36,7 +32,6 @@ const OUT_OF_RANGE_DELAY: Duration = Duration::from_millis(600);
 
 /// How long a poll may exceed its time while the node reaches Kafka, but the session does not.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
-const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a session that has used up its turn leaves its thread to the others.
 const YIELD_TIME: Duration = Duration::from_millis(1);
@@ -137,6 +132,7 @@ impl SessionActor {
         while self.polls.current().is_some_and(WaitingPoll::is_abandoned) {
             self.cancel_current_poll(ctx);
         }
+        // The records that a cancelled poll had gathered are read again.
         if self.member.is_repositioning() {
             return;
         }
@@ -231,14 +227,14 @@ impl SessionActor {
             return summary;
         }
         if let Some(poll) = self.polls.current_mut()
-            && let Some(idle_gap) = poll.idle_gap(&response)
+            && let Some(time) = poll.gathering_time(&response)
             && !is_full
         {
             if response.count() > count_before {
                 response.set_held_bytes(share.hold(response.len()));
             }
             if count_before == 0 {
-                set_timer(Timer::IdleGap(poll.id()), idle_gap, ctx);
+                set_timer(Timer::Gathering(poll.id()), time, ctx);
             }
             poll.keep_gathered(response);
         } else {
@@ -344,14 +340,14 @@ impl SessionActor {
         poll.was_extended_for(awaited).then(|| poll.id())
     }
 
-    /// Sends the gathered records if no further one has come for the idle gap of the poll.
-    pub(super) fn on_idle_gap(&mut self, poll_id: PollId, ctx: &mut Ctx) {
+    /// Sends the gathered records, unless the poll waits anew for further ones.
+    pub(super) fn on_gathering_time(&mut self, poll_id: PollId, ctx: &mut Ctx) {
         self.poll_kafka(ctx);
         let poll = self.polls.current_with_id(poll_id);
-        match poll.and_then(|poll| poll.idle_gap_left()) {
+        match poll.and_then(|poll| poll.gathering_time_left()) {
             Some(Duration::ZERO) => self.send_gathered(),
             Some(remaining) => {
-                set_timer(Timer::IdleGap(poll_id), remaining, ctx);
+                set_timer(Timer::Gathering(poll_id), remaining, ctx);
             }
             None => {}
         }
@@ -584,30 +580,4 @@ impl SessionActor {
         }
         self.start_next_op(ctx);
     }
-}
-
-fn out_of_range_error(member: &Member) -> Option<Error> {
-    let (topic_partition, details) = member.state.out_of_range()?;
-    Some(details.error(topic_partition))
-}
-
-/// Returns why the session cannot read records that Kafka may have.
-fn read_error(member: &Member) -> Option<Error> {
-    if let Some(error) = out_of_range_error(member).or_else(|| member.fetch_buffer.fetch_error()) {
-        return Some(error);
-    }
-    // After an empty response, the client may pause until the batch has lost its turn again.
-    let awaits_memory = member.connection.as_ref()?.consumer.awaits_memory();
-    awaits_memory.then_some(Error::LimitReached(Limit::LargeBatches))
-}
-
-/// Returns whether the Kafka consumer reaches a broker again. If the node does, this waits for that at
-/// most for `wait`. One request checks it for all sessions, because many polls may end at the same time.
-async fn await_reconnect(setup: Setup, connection: Arc<GroupConnection>, wait: Duration) -> bool {
-    let until = Instant::now() + wait;
-    let is_back = setup.env.kafka.was_reachable().await;
-    while is_back && connection.consumer.is_disconnected() && Instant::now() < until {
-        sleep(RECONNECT_CHECK_INTERVAL).await;
-    }
-    !connection.consumer.is_disconnected()
 }

@@ -38,7 +38,10 @@ use sluice_types::{Offsets, Partitions};
 use tokio::time::Instant;
 
 use self::commit::ClientCommit;
+use self::opening::Membership;
+use super::Member;
 use super::mailbox::SessionReply;
+use super::setup::Setup;
 use crate::session_registry::SessionRegistryError;
 use crate::{
     Assignment, Commit, EndReason, Positions, Seek, SessionError, TopicChange, WriteAndCommit,
@@ -172,6 +175,41 @@ impl ClientOp {
             Self::Transaction(..) | Self::Positions(_) | Self::Assign(..) => true,
         }
     }
+
+    /// Starts the op. Returns `None` if it is already complete.
+    pub(super) fn start(
+        self,
+        setup: &Setup,
+        member: &mut Member,
+        membership: &Membership,
+        timeout_cell: TimeoutCell,
+    ) -> Option<OpFuture> {
+        match self {
+            Self::Commit(request) => commit::start(setup, member, request),
+            Self::AutoCommit => commit::start_auto(member),
+            Self::Transaction(what, reply) => transaction::start(setup, member, what, reply),
+            Self::Seek(what, reply) => seek::start(setup, member, timeout_cell, what, reply),
+            Self::Assign(partitions, reply) => Some(manual_assignment::start(
+                setup,
+                member,
+                membership,
+                timeout_cell,
+                partitions,
+                reply,
+            )),
+            Self::ChangeTopics(change, reply) => {
+                topic_change::start(setup, member, timeout_cell, change, reply)
+            }
+            Self::Positions(reply) => {
+                reply.send(Ok(Positions {
+                    offsets: member.state.positions(),
+                    generation: member.state.generation(),
+                }));
+                None
+            }
+        }
+    }
+
     pub(super) fn refuse(self, error: SessionError) {
         match self {
             Self::Commit(commit) => commit.finish(Err(error)),

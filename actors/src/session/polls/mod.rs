@@ -2,6 +2,7 @@
 //!
 //! A session has several polls only if they [share](kind) it.
 
+pub(super) mod failure;
 pub(super) mod kind;
 #[cfg(test)]
 mod tests;

@@ -131,23 +131,27 @@ impl WaitingPoll {
         self.gathered = Some(response);
     }
 
-    /// Returns how much longer the poll waits for a further record; `None` if it has gathered none.
-    pub(in crate::session) fn idle_gap_left(&self) -> Option<Duration> {
+    /// Returns how much longer the poll waits after its [gathering time](Self::gathering_time); `None`
+    /// if it has gathered no record. Only a shared poll waits anew after each record.
+    pub(in crate::session) fn gathering_time_left(&self) -> Option<Duration> {
         let gathered = self.gathered.as_ref()?;
-        Some(
-            self.idle_gap(gathered)?
-                .saturating_sub(gathered.idle_time()),
-        )
+        Some(match self.kind() {
+            PollKind::Shared(shared) => shared.idle_gap.saturating_sub(gathered.idle_time()),
+            PollKind::Exclusive => Duration::ZERO,
+        })
     }
 
-    /// Returns how long the poll waits for a further record if it has this response; `None` if it
+    /// Returns how long the poll waits for further records if it has this response; `None` if it
     /// does not wait.
-    pub(in crate::session) fn idle_gap(&self, response: &ResponseBuilder) -> Option<Duration> {
+    pub(in crate::session) fn gathering_time(
+        &self,
+        response: &ResponseBuilder,
+    ) -> Option<Duration> {
         match self.kind() {
             PollKind::Shared(shared) => Some(shared.idle_gap),
             PollKind::Exclusive => {
                 let minimum = self.request.writer.min_response()?;
-                (response.record_bytes() < minimum.record_bytes).then_some(minimum.idle_gap)
+                (response.record_bytes() < minimum.record_bytes).then_some(minimum.max_wait)
             }
         }
     }

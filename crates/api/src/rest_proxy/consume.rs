@@ -46,7 +46,7 @@ struct RecordsWriter {
 
 impl RecordsWriter {
     fn new(settings: RestInstance) -> Self {
-        let idle_gap = match settings.server {
+        let max_wait = match settings.server {
             RestServer::Confluent => Duration::from_millis(settings.wait_ms),
             RestServer::Strimzi | RestServer::Karapace => FETCH_MAX_WAIT,
         };
@@ -54,7 +54,7 @@ impl RecordsWriter {
             server: settings.server,
             min_response: MinResponse {
                 record_bytes: settings.min_bytes.into(),
-                idle_gap,
+                max_wait,
             },
         }
     }

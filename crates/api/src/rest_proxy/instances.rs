@@ -108,7 +108,10 @@ impl NewInstance {
                 .max_records
                 .map_or(defaults.max_poll_records, |it| it.0.clamp(1, 10_000)),
             // Confluent's clients send -1 for its default.
-            min_bytes: body.min_bytes.map_or(0, |it| it.0.max(0).unsigned_abs()),
+            min_bytes: body
+                .min_bytes
+                .and_then(|it| u32::try_from(it.0).ok())
+                .unwrap_or(defaults.fetch_min_bytes),
             request: uuid,
         };
         let auto_offset_reset = match body.offset_reset.as_deref() {

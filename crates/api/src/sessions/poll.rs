@@ -1,4 +1,4 @@
-//! Has what the polls of all APIs share.
+//! Polls a session, for all APIs.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;

@@ -11,13 +11,12 @@ use sluice_actors::{
     SessionSnapshot, Sessions,
 };
 use sluice_kafka::admin::Admin;
-use sluice_kafka::member::RETRY_DELAY;
+use sluice_kafka::member::{RETRY_DELAY, is_session_commit};
 use sluice_kafka::{Error, Kafka};
 use sluice_runtime::{Admission, Deadline};
-use sluice_types::{Claim, ConsumerId, GroupId, Handover, KafkaIdentity, KnownTopics, TopicName};
-
-/// The beginning of the metadata of each commit that a session makes.
-const SESSION_COMMIT_PREFIX: &str = "sluice/";
+use sluice_types::{
+    Claim, ConsumerId, GroupId, Handover, KafkaIdentity, KnownTopics, Partitions, TopicName,
+};
 
 /// Access to the sessions on this node: [`Sessions`]. Each method calls the method of the same name
 /// there.
@@ -32,10 +31,11 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> impl Future<Output = Result<KnownTopics, Error>> + Send;
-    /// Returns the topics in which a session has made a group's latest commit, as far as Kafka shows them.
+    /// Returns the topics of those partitions in which a session has made the group's latest commit.
     fn committed_topics(
         &self,
         group: &GroupId,
+        partitions: Partitions,
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> impl Future<Output = Result<BTreeSet<TopicName>, Error>> + Send;
@@ -123,6 +123,7 @@ impl SessionHost for LocalHost {
     async fn committed_topics(
         &self,
         group: &GroupId,
+        partitions: Partitions,
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<BTreeSet<TopicName>, Error> {
@@ -132,9 +133,12 @@ impl SessionHost for LocalHost {
             deadline,
         };
         loop {
-            match admin.committed(group.clone(), None).await {
+            match admin
+                .committed(group.clone(), Some(partitions.clone()))
+                .await
+            {
                 Ok(mut commits) => {
-                    commits.retain(|_, (_, metadata)| metadata.starts_with(SESSION_COMMIT_PREFIX));
+                    commits.retain(|_, (_, metadata)| is_session_commit(metadata));
                     return Ok(commits.iter().map(|(at, _)| at.topic).collect());
                 }
                 // The coordinator may be loading its offsets.
@@ -147,10 +151,9 @@ impl SessionHost for LocalHost {
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                // Kafka cannot list offsets, or refuses the group. The join reports the latter.
+                // Kafka does not have the request, or refuses the group. The join reports the latter.
                 Err(
-                    Error::Unsupported(_)
-                    | Error::RequestUnsupported
+                    Error::RequestUnsupported
                     | Error::AccessDenied(_)
                     | Error::InconsistentProtocol,
                 ) => return Ok(BTreeSet::new()),

@@ -31,6 +31,11 @@ impl<H: SessionHost> LocalSession<H> {
         &self.running
     }
 
+    /// Returns the registry's entry of the session, from when it was found.
+    pub fn entry(&self) -> &SessionView {
+        &self.session
+    }
+
     /// Checks again that a caller can use the session, after its request has waited.
     ///
     /// # Errors

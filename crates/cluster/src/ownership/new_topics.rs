@@ -20,7 +20,7 @@ use sluice_kafka::Error;
 use sluice_raft::SessionView;
 use sluice_runtime::Deadline;
 use sluice_types::{
-    KafkaIdentity, KnownTopics, OffsetReset, SessionSpec, TopicName, TopicSelector,
+    KafkaIdentity, KnownTopics, OffsetReset, Partitions, SessionSpec, TopicName, TopicSelector,
 };
 
 use super::core::Core;
@@ -63,8 +63,9 @@ pub(super) async fn describe<H: SessionHost>(
     let mut counts = counts_of_readers(&readers, topics)?;
     // With the other policies, it makes no difference whether a partition is new.
     if spec.auto_offset_reset == OffsetReset::Latest && counts.len() < topics.len() {
+        let partitions = Partitions::all_of(&PartitionCounts::from_iter(known.partition_counts()));
         let committed = host
-            .committed_topics(&spec.group_id, identity, deadline)
+            .committed_topics(&spec.group_id, partitions, identity, deadline)
             .await?;
         let is_all_new = readers.is_empty() && has_read_pattern(spec, &committed)?;
         for topic in topics {

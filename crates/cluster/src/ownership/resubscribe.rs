@@ -42,7 +42,7 @@ impl Ownership {
     /// Gives a session the specification `spec`, except for its principal and its group. It keeps its
     /// positions in the topics that stay.
     ///
-    /// The change continues if the future is dropped.
+    /// Once it has begun, the change continues if the future is dropped.
     ///
     /// # Errors
     /// [`Error::TopicNotFound`], [`SessionError::NoQuorum`], [`Error::OutcomeUnknown`], and those
@@ -58,7 +58,9 @@ impl Ownership {
             .core
             .current_view(&session.session)
             .ok_or(SessionError::NotOnThisNode)?;
-        if session.mode == AssignmentMode::Subscribed && session.spec == spec {
+        // Specifications are equal whatever the roles of their principal are.
+        let is_unchanged = session.spec == spec && session.spec.principal == spec.principal;
+        if session.mode == AssignmentMode::Subscribed && is_unchanged {
             return Ok(());
         }
         spawn_change(&self.core, session, spec, Cause::Client, deadline).await
@@ -103,7 +105,7 @@ impl Ownership {
             Err(ConsumerNotFound) => return subscribe().await,
             Err(error) => return Err(error),
         };
-        // In these cases, another request or a move has come between. The client tries again.
+        // In these cases, another request or a move has intervened. The client tries again.
         match self
             .resubscribe(&session, spec.clone(), deadlines.steps)
             .await
@@ -130,13 +132,6 @@ fn is_same_client(session: &Session, spec: &SessionSpec) -> bool {
         && principal(&session.spec) == principal(spec)
 }
 
-impl LocalSession {
-    /// Returns the registry's entry of the session, from when it was found.
-    pub fn entry(&self) -> &SessionView {
-        &self.session
-    }
-}
-
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
     Client,
@@ -153,21 +148,21 @@ pub(super) async fn spawn_change(
     cause: Cause,
     deadline: Deadline,
 ) -> Result<(), SessionError> {
+    // This can take long. Within the task, a request whose client has gone could undo a later one.
+    let subscription = describe(core, &session, spec, deadline).await?;
     let span = tracing::info_span!("resubscribe", consumer_id = %session.id);
-    let changed = core
-        .spawn(span, change(core.clone(), session, spec, cause, deadline))
-        .await;
+    let changing = change(core.clone(), session, subscription, cause, deadline);
+    let changed = core.spawn(span, changing).await;
     changed.map_err(|error| Error::Internal(error.to_string()))?
 }
 
 async fn change(
     core: Arc<Core<LocalHost>>,
     session: SessionView,
-    spec: SessionSpec,
+    subscription: NewSubscription,
     cause: Cause,
     deadline: Deadline,
 ) -> Result<(), SessionError> {
-    let subscription = describe(&core, &session, spec, deadline).await?;
     if core.identity.remaining_lease().is_zero() {
         return Err(SessionError::NoQuorum);
     }

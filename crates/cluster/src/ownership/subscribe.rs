@@ -265,9 +265,13 @@ impl<H: SessionHost> SubscribeCall<H> {
             filter.required.clone_from(&stored.required);
             spec.topics.clone_from(&session.spec.topics);
         }
+        // A selector selects with the stored roles, so new ones must be stored.
+        let has_same_roles =
+            spec.options.selector.is_none() || spec.principal == session.spec.principal;
         caller.check_session(&session.id, &session.spec, &session.mode)
             != Err(SessionAccessError::Hidden)
             && session.spec == spec
+            && has_same_roles
     }
 
     async fn locate(&self, ended_claim: Option<&Claim>) -> Result<LocalSession<H>, NotHere> {

@@ -85,6 +85,8 @@ struct TopicLookup<'a> {
     identity: KafkaIdentity,
     /// The topics that exist among these names, or among all.
     existing: HashMap<Option<Vec<TopicName>>, Result<Arc<PartitionCounts>, Error>>,
+    /// The topics that each pattern matches.
+    matched: HashMap<String, Vec<TopicName>>,
     /// The topics that cannot be read among these.
     unreadable: HashMap<Vec<TopicName>, Result<Vec<TopicName>, Error>>,
 }
@@ -95,6 +97,7 @@ impl<'a> TopicLookup<'a> {
             kafka,
             identity,
             existing: HashMap::new(),
+            matched: HashMap::new(),
             unreadable: HashMap::new(),
         }
     }
@@ -119,12 +122,7 @@ impl<'a> TopicLookup<'a> {
                     |name: &&TopicName| found.contains_key(*name) || current.contains(name);
                 names.iter().filter(exists).cloned().collect()
             }
-            TopicSelector::Pattern(_) => {
-                let all = self.existing(None, deadline).await?;
-                let pattern = selector.clone();
-                let matches = move || matching(&pattern, all.keys());
-                self.kafka.blocking.run(matches).await??
-            }
+            TopicSelector::Pattern(pattern) => self.matched(pattern, deadline).await?,
         };
         selected.retain(|topic| caller.can_read_some(topic));
         // A client that names a topic is told that it may not read it.
@@ -134,6 +132,22 @@ impl<'a> TopicLookup<'a> {
             selected.retain(|topic| !unreadable.contains(topic));
         }
         Ok((selected, left_out))
+    }
+
+    async fn matched(
+        &mut self,
+        pattern: &str,
+        deadline: Deadline,
+    ) -> Result<Vec<TopicName>, Error> {
+        if let Some(known) = self.matched.get(pattern) {
+            return Ok(known.clone());
+        }
+        let all = self.existing(None, deadline).await?;
+        let selector = TopicSelector::Pattern(pattern.to_owned());
+        let matches = move || matching(&selector, all.keys());
+        let topics = self.kafka.blocking.run(matches).await??;
+        self.matched.insert(pattern.to_owned(), topics.clone());
+        Ok(topics)
     }
 
     async fn existing(
@@ -224,6 +238,7 @@ impl Ownership {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<SessionSpec, SessionError> {
+        spec.update_roles(caller.principal());
         if let Some(selector) = &spec.options.selector {
             let mut lookup = TopicLookup::new(&self.core.host.kafka, caller.kafka_identity());
             let (topics, _) = lookup.select(selector, &[], caller, deadline).await?;
@@ -286,15 +301,26 @@ async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
             }
         }
     }
-    let changing = futures::stream::iter(changes).for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| async move {
-        let id = session.id.clone();
-        let deadline = Deadline::after(STEP_TIMEOUT);
-        let cause = Cause::Selector { subscribe_at };
-        if let Err(error) = spawn_change(core, session, spec, cause, deadline).await {
-            tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
-        }
-    });
-    changing.await;
+    futures::stream::iter(changes)
+        .for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| {
+            change_topics(core, session, spec, subscribe_at)
+        })
+        .await;
+}
+
+/// If this fails, the next check tries again.
+async fn change_topics(
+    core: &Arc<Core<LocalHost>>,
+    session: SessionView,
+    spec: SessionSpec,
+    subscribe_at: Instant,
+) {
+    let id = session.id.clone();
+    let deadline = Deadline::after(STEP_TIMEOUT);
+    let cause = Cause::Selector { subscribe_at };
+    if let Err(error) = spawn_change(core, session, spec, cause, deadline).await {
+        tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
+    }
 }
 
 /// Returns the session's new specification, if its selector selects other topics now.

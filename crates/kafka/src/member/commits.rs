@@ -249,13 +249,21 @@ impl OffsetOrigin {
     }
 }
 
+/// The beginning of the text of [`CommitMetadata`], with the version of its format.
+const METADATA_PREFIX: &str = "sluice/1 ";
+
+/// Returns whether a commit with this metadata was made by a session.
+pub fn is_session_commit(metadata: &str) -> bool {
+    CommitMetadata::parse(metadata).is_some()
+}
+
 impl fmt::Display for CommitMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let creation_stamp = self.creation_stamp.get();
         let seek_seq = self.seek_seq.get();
         write!(
             f,
-            "sluice/1 {creation_stamp:016x} {seek_seq} {}",
+            "{METADATA_PREFIX}{creation_stamp:016x} {seek_seq} {}",
             self.number
         )?;
         match self.origin {
@@ -270,7 +278,7 @@ impl fmt::Display for CommitMetadata {
 impl CommitMetadata {
     /// Returns `None` if Sluice has not written this metadata.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut fields = text.strip_prefix("sluice/1 ")?.split(' ');
+        let mut fields = text.strip_prefix(METADATA_PREFIX)?.split(' ');
         let creation_stamp = u64::from_str_radix(fields.next()?, 16).ok()?;
         let metadata = Self {
             creation_stamp: CreationStamp::from_number(creation_stamp),

@@ -42,7 +42,9 @@ mod model_tests;
 mod tests;
 
 pub use assignment::AssignmentSource;
-pub use commits::{CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult};
+pub use commits::{
+    CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, is_session_commit,
+};
 pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
 pub use fetch_buffer::{DrainControl, FetchSummary};

@@ -36,15 +36,14 @@ pub(crate) struct StartInputs<'a> {
     pub start_override: Option<&'a StartOverride>,
     /// The offset that the group has committed, from a successful response of Kafka.
     pub committed: Option<&'a OffsetAndMetadata>,
-    /// Whether the partition was created after the session, or replaces one that the group has
-    /// read.
+    /// Whether the partition has appeared since the group began to read, or replaces one that the
+    /// group has read.
     pub is_new: bool,
 }
 
 /// Decides where a partition starts. The first of these counts: the position from the previous
 /// owner, if it is still valid; the start override, if it is still valid; the committed offset; the
-/// reset policy. With a policy other than `none`, a partition that is newer than the session starts
-/// at its beginning.
+/// reset policy. With a policy other than `none`, a new partition starts at its beginning.
 pub(crate) fn decide_start(
     inputs: StartInputs<'_>,
     creation_stamp: CreationStamp,

@@ -362,4 +362,14 @@ async fn a_pattern_leaves_out_a_topic_that_may_only_be_written_and_an_alert_name
     })
     .await;
     assert_eq!(records, 10);
+
+    let path = "/api/consumers/pattern/subscription";
+    let named = client.call(Method::PUT, path, json!({"topics": [fixture.topic]}));
+    named.await.expect(200);
+    eventually(DEADLINE, "the alert ends with the pattern", async || {
+        client.position("pattern").await.expect(200);
+        let listed = node.admin().call(Method::GET, "/api/alerts", ()).await;
+        !listed.expect(200).text.contains("topics_left_out")
+    })
+    .await;
 }

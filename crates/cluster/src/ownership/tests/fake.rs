@@ -199,6 +199,7 @@ impl SessionHost for FakeHost {
     async fn committed_topics(
         &self,
         _: &sluice_types::GroupId,
+        _: sluice_types::Partitions,
         _: &KafkaIdentity,
         _: Deadline,
     ) -> Result<std::collections::BTreeSet<TopicName>, Error> {

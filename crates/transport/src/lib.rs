@@ -45,9 +45,12 @@ pub use server::{AcceptedConnection, Request, Responder, Server};
 /// The time between two pings of a client.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a connection may be silent before it is closed. A server waits as long for the reports
-/// of a client whose connection has broken.
+/// How long a connection may be silent before it is closed.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long after the last frame of a failed connection a server waits for its client's reports. A
+/// client that gets no response can report that only when it has closed the connection.
+const REPORT_TIMEOUT: Duration = SILENCE_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 /// The time for opening a connection, including TLS and authentication.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);

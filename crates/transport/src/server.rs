@@ -17,7 +17,7 @@ use crate::handshake::{FramedStream, Hello, NotAccepted, framed};
 use crate::link::Link;
 use crate::rejected_peers::RejectedPeers;
 use crate::{
-    Credentials, Failure, HANDSHAKE_TIMEOUT, IncomingBody, Lane, Outcome, SILENCE_TIMEOUT, Stream,
+    Credentials, Failure, HANDSHAKE_TIMEOUT, IncomingBody, Lane, Outcome, REPORT_TIMEOUT, Stream,
 };
 
 /// How many cancellations of unknown calls a server remembers. That is about 2 MiB, and more than the
@@ -270,7 +270,7 @@ impl Responder {
     }
 
     /// Sends a response, and waits until the caller reports whether it was delivered. That can take
-    /// any time while the connection works. Otherwise the wait ends 5 s after its last frame.
+    /// any time while the connection works. Otherwise the wait ends 7 s after its last frame.
     pub async fn respond_tracked(mut self, head: &[u8], body: Vec<Bytes>) -> Outcome {
         if let Some(call) = self.server.0.calls.lock().get_mut(&self.call) {
             call.awaits_ack = true;
@@ -282,7 +282,7 @@ impl Responder {
         let reported = match self.link.while_open(&mut self.reported).await {
             Ok(reported) => reported.ok(),
             Err(_) => {
-                let remaining = SILENCE_TIMEOUT.saturating_sub(self.link.silence());
+                let remaining = REPORT_TIMEOUT.saturating_sub(self.link.silence());
                 let late = timeout(remaining, &mut self.reported).await;
                 late.ok().and_then(Result::ok)
             }

@@ -21,7 +21,8 @@ pub use connection::{Connection, DeliveryAck, Response};
 use crate::frame::{CallId, Report};
 use crate::handshake::{FramedStream, framed};
 use crate::{
-    CallError, Credentials, Failure, HANDSHAKE_TIMEOUT, Lane, Outcome, SILENCE_TIMEOUT, Stream,
+    CallError, Credentials, Failure, HANDSHAKE_TIMEOUT, Lane, Outcome, REPORT_TIMEOUT,
+    SILENCE_TIMEOUT, Stream,
 };
 
 /// The time between two attempts to send the reports of a failing connection.
@@ -205,10 +206,10 @@ impl Client {
                     sleep(RESEND_DELAY).await;
                 }
             };
-            let is_confirmed = timeout(SILENCE_TIMEOUT, resending).await.is_ok();
+            let is_confirmed = timeout(REPORT_TIMEOUT, resending).await.is_ok();
             drop(unflushed);
             if !is_confirmed {
-                // The server closes the old connection only after it has been silent for as long.
+                // The server closes the old connection only after it has been silent for this long.
                 sleep(SILENCE_TIMEOUT).await;
             }
             let mut cancelled = client.0.cancelled.lock();

@@ -118,9 +118,19 @@ async fn a_silent_connection_ends_its_calls_on_both_sides_in_time() {
     assert_eq!(error, Some(CallError::NoResponse(Failure::Silent)));
     assert!(silent_since.elapsed() >= SILENCE_TIMEOUT);
     responder.cancelled().await;
-    assert_eq!(outcome.await.unwrap(), Outcome::Unknown);
     pair.assert_serves(Lane::Clients).await;
     assert!(silent_since.elapsed() <= SILENCE_TIMEOUT + PING_INTERVAL);
+    assert_eq!(outcome.await.unwrap(), Outcome::Unknown);
+    assert!(silent_since.elapsed() <= REPORT_TIMEOUT + PING_INTERVAL);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_is_lost_on_a_silent_connection_is_reported_as_cancelled() {
+    let mut pair = Pair::new();
+    let (_calling, responder) = pair.open_call(Lane::Clients).await;
+    pair.first_wire().silenced.set(()).unwrap();
+    let outcome = responder.respond_tracked(b"", Vec::new()).await;
+    assert_eq!(outcome, Outcome::Cancelled);
 }
 
 #[tokio::test(start_paused = true)]

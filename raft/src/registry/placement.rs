@@ -303,7 +303,7 @@ pub struct RebalancePolicy {
     /// The maximum number of sessions that move at the same time, in the whole cluster.
     pub max_moves: usize,
     /// How far a node must be from its fair share before any session moves, in percent of that
-    /// share. At least one session.
+    /// share. It must also be two sessions away, or more than one if it has none.
     pub tolerance_percent: u8,
     /// The time between two requests for more moves.
     pub interval: Duration,
@@ -352,7 +352,13 @@ pub fn plan_rebalance(loads: &ClusterLoad, policy: RebalancePolicy) -> Vec<Rebal
     };
     let tolerance = |load: &NodeLoad| {
         let share = sessions * i128::from(load.capacity);
-        capacity.max(share * i128::from(policy.tolerance_percent) / 100)
+        // A share is rarely a whole number. Two sessions that change places move one after the other,
+        // and the first must be able to leave a node that is already a fraction below its share.
+        let at_least = match load.sessions {
+            0 => capacity,
+            _ => 2 * capacity - 1,
+        };
+        at_least.max(share * i128::from(policy.tolerance_percent) / 100)
     };
     let mut steps: Vec<RebalanceStep> = Vec::new();
     for _ in 0..policy.max_moves {

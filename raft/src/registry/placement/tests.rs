@@ -269,7 +269,16 @@ fn a_single_idle_node_among_many_is_found_although_each_of_the_others_is_about_e
         .iter()
         .map(|(_, _, count)| count)
         .sum();
-    assert_eq!(given, 4);
+    assert_eq!(given, 3);
+}
+
+#[test]
+fn two_sessions_can_change_places_if_the_shares_are_not_whole_numbers() {
+    let policy = RebalancePolicy::default();
+    let mut loads = loads(&registry(&[("a", 10, 100), ("b", 10, 100), ("c", 11, 100)]));
+    assert!(loads.move_if_balanced(&node("a"), &node("b"), policy));
+    assert!(!loads.move_if_balanced(&node("a"), &node("b"), policy));
+    assert!(loads.move_if_balanced(&node("b"), &node("a"), policy));
 }
 
 proptest! {

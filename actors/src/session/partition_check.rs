@@ -33,7 +33,9 @@
 //! # Partitions without a subscription
 //! The group may count a partition as this member's although the session no longer has its topic. A
 //! successor inherits it, and librdkafka can drop it without telling the group. The session then joins
-//! once more too, so that a member that still has the topic gets it.
+//! once more too, so that a member that still has the topic gets it, and it gets its own new topics.
+//! Unless it leads the group, librdkafka only drops the partition at that request, and does not join.
+//! So if no rebalance follows, the session asks a second time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,6 +64,10 @@ enum State {
     Requested,
     /// The Kafka consumer must join again, whatever Kafka reports.
     RejoinDue,
+    /// It was asked to, at this time and in this generation, but may only drop partitions.
+    Dropping { since: Instant, generation: i32 },
+    /// It has only dropped partitions.
+    Dropped,
     /// There are such partitions. The Kafka consumer began to join again at this time.
     Rejoining(Instant),
     /// The check is complete, or not needed.
@@ -110,9 +116,24 @@ impl PartitionCheck {
     }
 
     /// Advances the check. Called about once a second while the session's group does not rebalance.
-    pub(super) fn next_step(&mut self) -> Option<CheckStep> {
+    pub(super) fn next_step(&mut self, current_generation: i32) -> Option<CheckStep> {
         match self.0 {
             State::RejoinDue => {
+                self.0 = State::Dropping {
+                    since: Instant::now(),
+                    generation: current_generation,
+                };
+                Some(CheckStep::Rejoin(KnownTopics::default()))
+            }
+            State::Dropping { since, generation } if since.elapsed() >= REJOIN_TIMEOUT => {
+                self.0 = if generation == current_generation {
+                    State::Dropped
+                } else {
+                    State::Checked
+                };
+                Some(CheckStep::RestoreSubscription)
+            }
+            State::Dropped => {
                 self.0 = State::Rejoining(Instant::now());
                 Some(CheckStep::Rejoin(KnownTopics::default()))
             }
@@ -124,7 +145,9 @@ impl PartitionCheck {
                 self.0 = State::Checked;
                 Some(CheckStep::RestoreSubscription)
             }
-            State::Requested | State::Rejoining(_) | State::Checked => None,
+            State::Requested | State::Dropping { .. } | State::Rejoining(_) | State::Checked => {
+                None
+            }
         }
     }
 
@@ -253,21 +276,37 @@ mod tests {
     async fn the_session_joins_again_only_for_new_or_unassigned_partitions() {
         let known = KnownTopics::with_partition_counts(&counts(3));
         let mut check = PartitionCheck::default();
-        assert_eq!(check.next_step(), None);
+        assert_eq!(check.next_step(1), None);
         check.begin();
         for report in [None, report(3, false)] {
-            assert_eq!(check.next_step(), Some(CheckStep::RequestReport));
+            assert_eq!(check.next_step(1), Some(CheckStep::RequestReport));
             assert_eq!(check.note_report(report, &known), None);
         }
-        assert_eq!(check.next_step(), None);
+        assert_eq!(check.next_step(1), None);
         for report in [report(4, false), report(3, true)] {
             check.begin();
-            assert_eq!(check.next_step(), Some(CheckStep::RequestReport));
+            assert_eq!(check.next_step(1), Some(CheckStep::RequestReport));
             let step = check.note_report(report, &known);
             assert!(matches!(step, Some(CheckStep::Rejoin(_))), "{step:?}");
-            assert_eq!(check.next_step(), None);
+            assert_eq!(check.next_step(1), None);
             tokio::time::advance(REJOIN_TIMEOUT).await;
-            assert_eq!(check.next_step(), Some(CheckStep::RestoreSubscription));
+            assert_eq!(check.next_step(1), Some(CheckStep::RestoreSubscription));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_join_for_unsubscribed_partitions_is_repeated_once_if_no_rebalance_follows() {
+        for (later_generation, expected_joins) in [(2, 1), (1, 2)] {
+            let mut check = PartitionCheck::default();
+            check.require_rejoin();
+            let mut steps = Vec::from_iter(check.next_step(1));
+            while !check.is_complete() {
+                tokio::time::advance(REJOIN_TIMEOUT).await;
+                steps.extend(check.next_step(later_generation));
+            }
+            let joins = steps.iter().filter(|it| matches!(it, CheckStep::Rejoin(_)));
+            assert_eq!(joins.count(), expected_joins);
+            assert_eq!(steps.last(), Some(&CheckStep::RestoreSubscription));
         }
     }
 }

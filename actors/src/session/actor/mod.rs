@@ -1030,7 +1030,8 @@ impl SessionActor {
         if self.partition_check.is_due() && !self.member.unsubscribed().is_empty() {
             self.partition_check.require_rejoin();
         }
-        let step = self.partition_check.next_step();
+        let generation = self.member.state.last_generation();
+        let step = self.partition_check.next_step(generation);
         self.take_partition_step(step, ctx);
     }
 

@@ -24,8 +24,9 @@ section! {
         pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(2_000),
         /// The maximum number of open streams. By default 4,096 per GiB of `memory_bytes`.
         pub streams_per_node: Option<usize> = number(1..=10_000_000).optional(20_000),
-        /// The maximum number of topics that streams read. A topic counts once for each Kafka user.
-        pub stream_topics: usize = number(1..=10_000).default(100),
+        /// The maximum number of topics that streams read. A topic counts once for each Kafka user. One
+        /// principal can use half of them.
+        pub stream_topics: usize = number(1..=10_000).default(200),
         /// The memory for the records of streams.
         pub stream_buffer_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
         /// The maximum size of a request that writes records.

@@ -128,6 +128,13 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             )
         };
         (Cause::Blocked, detail)
+    } else if let Some(slow) = seen.slow_client.filter(|slow| slow.max_records == 1) {
+        // This may also be a pause between polls, which a smaller `max_records` would not shorten.
+        let detail = format!(
+            "The client needs {} ms to come back after a single record, so its responses are limited to one. Raise session_timeout_ms.",
+            slow.time_per_record.as_millis()
+        );
+        (Cause::TooSlow, detail)
     } else if let Some(slow) = seen.slow_client {
         let detail = format!(
             "The client needs {} ms for a record, too long for a full response before its session expires, so its responses are limited. Set max_records to {} or less, or raise session_timeout_ms.",

@@ -36,7 +36,7 @@ pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
 pub use delivery_limits::{DeliveryLimits, DeliveryRate};
 pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter, TokenClaims};
-pub use handover::Handover;
+pub use handover::{Handover, HeldSince};
 pub use id::{ConsumerId, GroupId, InvalidId, WriterName};
 pub use kafka_identity::{KafkaIdentity, KafkaTokenError, KafkaUserName};
 pub use known_topics::KnownTopics;

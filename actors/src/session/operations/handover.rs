@@ -126,6 +126,7 @@ impl Prepared {
                 start_overrides: start_overrides(member, &committed),
                 client_positions: member.state.client_positions(),
                 first_uncommitted: member.state.first_uncommitted(),
+                held_since: member.state.held_since(),
                 idle_time,
             }))),
             Err(error) => self.reply.refuse(error),

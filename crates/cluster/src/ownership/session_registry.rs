@@ -264,6 +264,7 @@ mod tests {
             start_overrides: PartitionMap::new(),
             client_positions: PartitionMap::new(),
             first_uncommitted: PartitionMap::new(),
+            held_since: Default::default(),
             idle_time: Duration::from_secs(4),
         };
         let planned_move = Move {

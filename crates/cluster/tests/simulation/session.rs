@@ -465,6 +465,7 @@ impl RunningSession for Session {
             client_positions: offsets(state.position),
             // Lets the model tell the handovers apart.
             first_uncommitted: offsets(self.claim().epoch.get().cast_signed()),
+            held_since: Default::default(),
             idle_time: state.last_request.elapsed(),
         }))
     }

@@ -135,7 +135,7 @@ impl From<ownership::Error> for Problem {
             ),
             Error::ConsumerExists => Self::new(
                 Code::ConsumerExists,
-                "This consumer_id is taken by a consumer with another specification or of another principal: choose another id, or delete that consumer first if it is yours.",
+                "This consumer_id is taken by a consumer of another group or principal: choose another id, or delete that consumer first if it is yours.",
             ),
             // Where a request can be forwarded, that happens instead of this error.
             Error::OwnerUnavailable | Error::Misdirected { .. } => Self::new(

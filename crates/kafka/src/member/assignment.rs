@@ -47,6 +47,7 @@ impl<U> GroupMember<U> {
             handed_over,
             client_positions,
             first_uncommitted,
+            held_since,
             out_of_range,
             leaderless,
         } = self.with_recreated(found);
@@ -74,6 +75,7 @@ impl<U> GroupMember<U> {
         }
         self.state
             .apply_handover(&handed_over, &client_positions, &first_uncommitted);
+        self.state.restore_held_since(&handed_over, &held_since);
         let metadata = &self.metadata;
         self.state
             .restore_seeks(&metadata.start_overrides, metadata.seek_seq, |topic| {

@@ -12,8 +12,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use sluice_runtime::BlockingPool;
 use sluice_types::{
-    KafkaIdentity, Offset, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
-    StartOverride, TopicId, TopicName, TopicPartition,
+    HeldSince, KafkaIdentity, Offset, OffsetReset, Offsets, OverrideSource, PartitionMap,
+    Partitions, SeekSeq, StartOverride, TopicId, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 
@@ -52,6 +52,8 @@ pub struct FoundStarts {
     pub client_positions: Offsets,
     /// The first records that the previous owner has delivered, and that are not committed.
     pub first_uncommitted: Offsets,
+    /// Since when the previous owner has held its partitions.
+    pub held_since: HeldSince,
     /// Partitions that have no valid start offset.
     pub out_of_range: PartitionMap<OutOfRange>,
     /// Partitions whose log is not available now. Their entry in `starts` has no meaning.
@@ -177,6 +179,8 @@ impl StartFinder {
                 .map_or_else(Offsets::new, |previous| previous.client_positions.clone()),
             first_uncommitted: handover
                 .map_or_else(Offsets::new, |previous| previous.first_uncommitted.clone()),
+            held_since: handover
+                .map_or_else(HeldSince::default, |previous| previous.held_since.clone()),
             ..FoundStarts::default()
         };
         for topic_partition in partitions.iter() {

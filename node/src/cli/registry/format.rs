@@ -150,6 +150,8 @@ impl SessionLine {
                     start_overrides: handover.start_overrides,
                     client_positions: handover.client_positions,
                     first_uncommitted: handover.first_uncommitted,
+                    // Without it, a cursor from before a rebalance only repeats its records.
+                    held_since: Default::default(),
                     idle_time: handover.idle_time,
                 })
             }),

@@ -112,6 +112,7 @@ async fn metrics_show_the_state_and_the_moves_of_nodes() {
             start_overrides: Default::default(),
             client_positions: Default::default(),
             first_uncommitted: Default::default(),
+            held_since: Default::default(),
             idle_time: Default::default(),
         }),
     };

@@ -24,6 +24,7 @@ async fn hand_over_requested(agent: Arc<NodeAgent>, registry: RegistryHandle) {
                     start_overrides: Default::default(),
                     client_positions: Default::default(),
                     first_uncommitted: Default::default(),
+                    held_since: Default::default(),
                     idle_time: Duration::ZERO,
                 }),
             };

@@ -311,6 +311,7 @@ impl ClusterModel {
             start_overrides: Default::default(),
             client_positions: Default::default(),
             first_uncommitted: Default::default(),
+            held_since: Default::default(),
             idle_time: Duration::ZERO,
         };
         let planned = Move {

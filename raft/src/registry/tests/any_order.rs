@@ -39,6 +39,7 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> {
         start_overrides: start_overrides([(0, handover_override(offset))]),
         client_positions: [(topic_partition(0), Offset::ZERO)].into_iter().collect(),
         first_uncommitted: Default::default(),
+        held_since: Default::default(),
         idle_time: Duration::from_secs(1),
     }));
     let moves = (any_run(), some_claims, handover)

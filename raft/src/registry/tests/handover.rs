@@ -8,6 +8,7 @@ fn handover() -> Handover {
         start_overrides: start_overrides([(0, handover_override(7)), (1, handover_override(8))]),
         client_positions: [(topic_partition(1), Offset::ZERO)].into_iter().collect(),
         first_uncommitted: Default::default(),
+        held_since: Default::default(),
         idle_time: Duration::from_secs(4),
     }
 }
@@ -76,6 +77,7 @@ fn the_next_planned_move_writes_its_own() {
         start_overrides: start_overrides([(1, handover_override(20))]),
         client_positions: Default::default(),
         first_uncommitted: Default::default(),
+        held_since: Default::default(),
         idle_time: Duration::ZERO,
     };
     let planned = move_to(node("a"), &[claim("c", 2)], Some(&second));

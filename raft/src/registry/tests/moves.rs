@@ -93,6 +93,7 @@ fn a_session_being_deleted_moves_too_so_that_another_node_leaves_its_group() {
         start_overrides: start_overrides([(0, handover_override(5))]),
         client_positions: Default::default(),
         first_uncommitted: Default::default(),
+        held_since: Default::default(),
         idle_time: Duration::ZERO,
     };
     let moving = move_to(node("b"), &[claim("c", 2)], Some(&handover));

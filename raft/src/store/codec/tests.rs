@@ -77,6 +77,7 @@ fn handover() -> Handover {
         start_overrides: start_overrides(),
         client_positions: PartitionMap::from_iter([(topic_partition(2), Offset::ZERO)]),
         first_uncommitted: PartitionMap::from_iter([(topic_partition(1), Offset::ZERO)]),
+        held_since: Default::default(),
         idle_time: Duration::from_millis(1500),
     }
 }

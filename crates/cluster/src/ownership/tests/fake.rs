@@ -353,6 +353,7 @@ impl RunningSession for FakeSession {
             start_overrides: PartitionMap::new(),
             client_positions: PartitionMap::new(),
             first_uncommitted: PartitionMap::new(),
+            held_since: Default::default(),
             idle_time: Duration::from_secs(4),
         }))
     }

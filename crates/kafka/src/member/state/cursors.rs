@@ -5,8 +5,8 @@
 //! what was delivered before may be lost.
 
 use sluice_types::{
-    Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
-    TopicPartition,
+    HeldSince, Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride,
+    TopicName, TopicPartition,
 };
 
 use super::{PartitionState, ResponseRecords, SubscriptionState};
@@ -249,6 +249,35 @@ impl SubscriptionState {
                 partition.client_position = *position;
                 partition.read_start = *position;
                 self.uses_cursors = true;
+            }
+        }
+    }
+
+    /// Returns since when the session has held its partitions, for its next owner.
+    pub fn held_since(&self) -> HeldSince {
+        let mut partitions = PartitionMap::new();
+        for partition in &self.partition_states {
+            if partition.since_generation < self.generation {
+                partitions.insert(&partition.topic_partition, partition.since_generation);
+            }
+        }
+        HeldSince {
+            current_generation: self.generation,
+            partitions,
+        }
+    }
+
+    /// Keeps the cursors valid that were valid under the previous owner, unless the group has
+    /// rebalanced during the handover.
+    pub(crate) fn restore_held_since(&mut self, handed_over: &Offsets, held: &HeldSince) {
+        if held.current_generation != self.generation {
+            return;
+        }
+        for (topic_partition, since) in held.partitions.iter() {
+            if handed_over.contains(&topic_partition)
+                && let Some(partition) = self.partition_state_mut(&topic_partition)
+            {
+                partition.since_generation = *since;
             }
         }
     }

@@ -76,6 +76,7 @@ fn subscribed() -> Session {
             start_overrides: [(at(0), point(12, handover, None))].into_iter().collect(),
             client_positions: [(at(0), Offset::new(9).unwrap())].into_iter().collect(),
             first_uncommitted: [(at(0), Offset::new(7).unwrap())].into_iter().collect(),
+            held_since: Default::default(),
             idle_time: Duration::from_millis(250),
         })),
     }

@@ -137,6 +137,26 @@ fn a_stream_is_handed_over_at_what_its_client_has_committed() {
 }
 
 #[test]
+fn a_cursor_from_before_a_rebalance_stays_valid_through_a_handover_without_one() {
+    let mut state = state();
+    let number = response_up_to(&mut state, 15);
+    state.complete_delivery(number, true);
+    let cursor = state.next_cursor();
+    state.assign(&offsets(&[(2, 0)]), 4, false);
+    let positions = state.handover_positions();
+
+    for (generation, is_valid) in [(4, true), (5, false)] {
+        let mut next_owner = super::state();
+        next_owner.revoke_all();
+        next_owner.assign(&positions, generation, true);
+        next_owner.apply_handover(&positions, &Offsets::new(), &Offsets::new());
+        next_owner.restore_held_since(&positions, &state.held_since());
+        let valid = next_owner.valid_positions(&cursor);
+        assert_eq!(valid.contains(&topic_partition(0)), is_valid);
+    }
+}
+
+#[test]
 fn a_client_that_begins_to_send_cursors_does_not_go_back() {
     let mut state = state();
     let number = response_up_to(&mut state, 15);

@@ -6,12 +6,14 @@ request tells the node when to respond at the latest, and a connection counts as
 
 import asyncio
 import contextlib
+import copy
 import inspect
 import math
 import random
+import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Self
 
 import httpx
 
@@ -94,30 +96,45 @@ class Connections:
 
     def __init__(self, options: Json) -> None:
         self._options = options
+        # The program's own transport has one pool, and closing that would end all requests.
+        self._has_own_transport = bool(options.get("transport") or options.get("mounts"))
+        # By session. All other requests share the pool of `None`.
+        self._for_requests: dict[object, httpx.AsyncClient] = {}
         # Not `cached_property`: in Python 3.11, all objects share its lock, which a fork can inherit.
-        self._for_requests: httpx.AsyncClient | None = None
         self._for_streams: httpx.AsyncClient | None = None
+        self._tls: ssl.SSLContext | None = None
 
-    @property
-    def for_requests(self) -> httpx.AsyncClient:
-        if not self._for_requests:
+    def for_requests(self, session: object) -> httpx.AsyncClient:
+        key = None if self._has_own_transport else session
+        if key not in self._for_requests:
             # Waiting polls must not take the connections that renewals need.
-            options: Json = {"limits": httpx.Limits(max_connections=None), **self._options}
-            self._for_requests = httpx.AsyncClient(**options)
-        return self._for_requests
+            self._for_requests[key] = self._new_pool({"limits": httpx.Limits(max_connections=None), **self._options})
+        return self._for_requests[key]
 
     @property
     def for_streams(self) -> httpx.AsyncClient:
         """Reuses no connection, because a load balancer would keep it on the node that has just ended a stream."""
         if not self._for_streams:
             options: Json = {**self._options, "limits": httpx.Limits(max_connections=None, max_keepalive_connections=0)}
-            self._for_streams = httpx.AsyncClient(**options)
+            self._for_streams = self._new_pool(options)
         return self._for_streams
 
+    async def close_session(self, session: object) -> None:
+        if pool := self._for_requests.pop(session, None):
+            await pool.aclose()
+
     async def close(self) -> None:
-        for pool in (self._for_requests, self._for_streams):
+        for pool in (*self._for_requests.values(), self._for_streams):
             if pool:
                 await pool.aclose()
+
+    def _new_pool(self, options: Json) -> httpx.AsyncClient:
+        """The pools share their trusted certificates, because loading these blocks the event loop."""
+        if not self._tls and not options.get("transport"):
+            names = options.keys() & {"verify", "cert", "trust_env"}
+            self._tls = httpx.create_ssl_context(**{name: options[name] for name in names})
+        shared: Json = {"verify": self._tls, "cert": None} if self._tls else {}
+        return httpx.AsyncClient(**options | shared)
 
 
 class Http:
@@ -135,9 +152,22 @@ class Http:
         self._token = token
         inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
         self._connections = PerLoop(lambda: Connections(options))
+        self._session: object = None
+
+    def for_session(self) -> Self:
+        """Returns a copy with its own connections and its own current node.
+
+        A session moves to the node that gets nearly all of its requests. In a shared pool, they would use any
+        idle connection, and each of those can lead to another node.
+        """
+        http = copy.copy(self)
+        http._session = object()
+        return http
 
     async def close(self) -> None:
-        await self._connections.get().close()
+        """Closes the connections of the client, or only those of the session."""
+        connections = self._connections.get()
+        await (connections.close_session(self._session) if self._session else connections.close())
 
     def poll_timeout(self, lifetime_ms: int) -> float:
         """Leaves time for several retries before a session or a message with this lifetime expires."""
@@ -181,7 +211,7 @@ class Http:
             headers["content-type"] = "application/json"
         content = to_json(body) if isinstance(body, dict) else body
         connections = self._connections.get()
-        pool = connections.for_streams if is_stream else connections.for_requests
+        pool = connections.for_streams if is_stream else connections.for_requests(self._session)
         limits = httpx.Timeout(timeout, connect=min(timeout, self.timeout / 5))
         try:
             async with pool.stream(
@@ -203,6 +233,9 @@ class Http:
             error = SluiceError({"code": code, "detail": f"no response from {self._urls[node]}: {cause!r}"})
         if is_temporary(error):
             self._current = (node + 1) % len(self._urls)
+        if error.status == 503 and self._session:
+            # Behind a load balancer of connections, only a new one can reach another node.
+            await connections.close_session(self._session)
         raise error
 
     async def check_node(self, timeout: float) -> None:

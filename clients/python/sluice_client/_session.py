@@ -38,7 +38,7 @@ class Session:
     """Methods that are not `async` can run on another thread."""
 
     def __init__(self, http: Http, stop: Stop, topics: Subscription, group: str, options: ConsumeOptions) -> None:
-        self._http = http
+        self._http = http.for_session()
         self._stop = stop
         # With an id, subscribe can be repeated.
         spec: Json = {"consumer_id": default_id(), "value_format": "json", **checked(options, ConsumeOptions)}
@@ -104,7 +104,13 @@ class Session:
         self._processed = ends
 
     async def close(self) -> None:
-        """Commits the records that are processed, and leaves the group."""
+        """Commits the records that are processed, leaves the group, and closes the connection."""
+        try:
+            await self._leave()
+        finally:
+            await self._http.close()
+
+    async def _leave(self) -> None:
         self._stop.set()
         if self._warning:
             self._warning.cancel()

@@ -1,6 +1,7 @@
 """Token functions, consumers and streams. The scenarios in tests/checks/clients add killed nodes."""
 
 import asyncio
+import contextlib
 import json
 import logging
 import re
@@ -8,8 +9,8 @@ import threading
 
 import httpx
 import pytest
-from sluice_client import AsyncClient, Client, RecordError
-from support import Network, forever, wait_until
+from sluice_client import AsyncClient, Client, RecordError, SluiceError
+from support import Network, forever, until, wait_until
 
 
 async def test_a_token_function_that_raises_is_a_temporary_error(node, queue, caplog):
@@ -66,6 +67,64 @@ async def test_a_commit_whose_partitions_have_moved_is_no_failure(node, topic, c
         await client.consume(topic, lambda record: client.stop(), group=topic, auto_offset_reset="earliest")
     assert network.bodies("commit")
     assert "cannot commit" not in caplog.text
+
+
+async def test_each_session_keeps_one_connection_of_its_own(node, topic):
+    """Behind a load balancer of connections, each connection can lead to another node."""
+    node.write(topic, range(30))
+    upstream = httpx.URL(node.url)
+    # For each connection, the sessions whose requests it has carried, and "produce".
+    users = []
+    closed = []
+
+    async def pass_on(reader, writer, seen):
+        with contextlib.closing(writer):
+            while data := await reader.read(65_536):
+                seen.update(re.findall(rb"(?:POST|GET|DELETE) /api/\S*?(session-\d|produce)", data))
+                writer.write(data)
+
+    async def relay(client_reader, client_writer):
+        seen = set()
+        users.append(seen)
+        node_reader, node_writer = await asyncio.open_connection(upstream.host, upstream.port)
+        await asyncio.gather(pass_on(client_reader, node_writer, seen), pass_on(node_reader, client_writer, set()))
+        closed.append(seen)
+
+    async def read_all(name):
+        options = {"consumer_id": name, "auto_offset_reset": "earliest", "max_records": 1}
+        async with contextlib.aclosing(client.records(topic, group=f"{topic}-{name}", **options)) as records:
+            async for record in records:
+                await client.produce(topic, {"value": name})
+                if record.offset == 29:
+                    return
+
+    async with await asyncio.start_server(relay, "127.0.0.1") as server:
+        async with AsyncClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
+            await asyncio.gather(read_all("session-1"), read_all("session-2"))
+            of_sessions = sorted(sorted(seen) for seen in users if seen - {b"produce"})
+            assert of_sessions == [[b"session-1"], [b"session-2"]]
+            await until(lambda: {b"session-1"} in closed and {b"session-2"} in closed)
+        await until(lambda: len(closed) == len(users))
+
+
+async def test_a_session_opens_a_new_connection_after_503():
+    """A node that cannot reach the owner keeps the connection open."""
+    connections = []
+
+    async def serve(reader, writer):
+        connections.append(writer)
+        status = 503 if len(connections) == 1 else 403
+        with contextlib.closing(writer):
+            while data := await reader.read(65_536):
+                if data.startswith(b"POST "):
+                    writer.write(b"HTTP/1.1 %d No\r\ncontent-length: 0\r\n\r\n" % status)
+
+    async with (
+        await asyncio.start_server(serve, "127.0.0.1") as server,
+        AsyncClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as client,
+    ):
+        with pytest.raises(SluiceError, match="403"):
+            await client.consume("orders", print, group="billing")
 
 
 async def test_a_stream_continues_at_once_on_a_new_connection(caplog):

@@ -7,7 +7,7 @@
 
 import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
 import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
-import { chooseTransport, type Exchange, type OpenResponse, type Transport } from "./transport.js";
+import { chooseTransport, type Exchange, type OpenResponse, type Pool, type Transport } from "./transport.js";
 import type { ClientOptions, Json } from "./types.js";
 
 // Node gives up connecting after 10 s. Only then is it certain that a write was not sent, and can be repeated.
@@ -53,22 +53,33 @@ export class Http {
   readonly log: Log;
   readonly timeout: number;
   private readonly urls: string[];
-  private readonly transport: Transport;
+  private transport: Transport;
   private current = 0;
   private lastResponding?: number;
 
   constructor(
     url: string | string[],
     private readonly options: ClientOptions,
+    private readonly pool: Pool = "shared",
   ) {
     // In a browser, an address can be relative to the page.
     this.urls = [url].flat().map((each) => new URL(each, globalThis.location?.href).href.replace(/\/+$/, ""));
     if (!this.urls.length || !this.urls.every((each) => /^https?:/.test(each))) {
       throw new TypeError(`url must be one or more addresses with http:// or https://, not ${url}`);
     }
-    this.transport = chooseTransport(options.fetch);
+    this.transport = chooseTransport(options.fetch, pool);
     this.timeout = options.timeout_ms ?? TIMEOUT_MS;
     this.log = options.log ? withoutErrors(options.log) : logToConsole;
+  }
+
+  /**
+   * Returns a copy with its own connections and its own current node. A session moves to the node that gets nearly all
+   * of its requests. In a shared pool, they would use any idle connection, and each of those can lead to another node.
+   */
+  forSession(): Http {
+    const http = new Http(this.urls, this.options, "own");
+    http.current = this.current;
+    return http;
   }
 
   /** Leaves time for several retries before a session or a message with this lifetime expires. */
@@ -117,6 +128,7 @@ export class Http {
       isComplete = true;
     } catch (error) {
       if (isTemporary(error)) this.useNextNode(node);
+      if (error instanceof SluiceError && error.status === 503) this.reconnect();
       throw error;
     } finally {
       signal?.removeEventListener("abort", abort);
@@ -204,6 +216,11 @@ export class Http {
     await send({ signal: AbortSignal.timeout(EXIT_TIMEOUT_MS), timeout: EXIT_TIMEOUT_MS / 2 }).catch((error) => {
       if (!hasCode(error, "consumer_not_found")) this.log(`cannot ${action}: ${error}`);
     });
+  }
+
+  /** Behind a load balancer of connections, only a new one can reach another node. The old one ends when it is idle. */
+  private reconnect(): void {
+    this.transport = chooseTransport(this.options.fetch, this.pool);
   }
 
   private async headers(request: Request, timeout: number): Promise<Exchange["headers"]> {

@@ -11,6 +11,7 @@ const COMMIT_INTERVAL_MS = 5_000;
 
 /** A member of a consumer group. */
 export class Session {
+  protected readonly http: Http;
   private readonly spec: object;
   private readonly path: string;
   protected readonly pollBody;
@@ -25,11 +26,12 @@ export class Session {
   private mayExist = false;
 
   constructor(
-    protected readonly http: Http,
+    http: Http,
     protected readonly stop: Stop,
     topics: Subscription,
     protected readonly options: ConsumeOptions,
   ) {
+    this.http = http.forSession();
     const { group, signal, max_records = 500, max_bytes_total, ...others } = options;
     // With an id, subscribe can be repeated.
     const { consumer_id = defaultId(), value_format = "json" } = others;

@@ -24,9 +24,12 @@ export interface OpenResponse {
 
 export type Transport = (url: URL, exchange: Exchange) => Promise<OpenResponse>;
 
-export function chooseTransport(ownFetch?: typeof fetch): Transport {
+/** Whether a transport uses the connections of the whole program. With `fetch`, it always does. */
+export type Pool = "shared" | "own";
+
+export function chooseTransport(ownFetch: typeof fetch | undefined, pool: Pool): Transport {
   // An import of `node:http` would not load in a browser. Node has `getBuiltinModule` since 20.16.
-  if (!ownFetch && isNode && nodeProcess.getBuiltinModule) return sendWithNode;
+  if (!ownFetch && isNode && nodeProcess.getBuiltinModule) return nodeTransport(pool);
   return async (url, exchange) => {
     const response = await (ownFetch ?? fetch)(url, exchange);
     const reader = response.body?.getReader();
@@ -35,10 +38,25 @@ export function chooseTransport(ownFetch?: typeof fetch): Transport {
   };
 }
 
-function sendWithNode(url: URL, { method, headers, body, signal }: Exchange): Promise<OpenResponse> {
-  const http = nodeProcess.getBuiltinModule(url.protocol === "https:" ? "node:https" : "node:http");
+function nodeTransport(pool: Pool): Transport {
+  const agents = new Map<string, unknown>();
+  return (url, exchange) => {
+    const http = nodeProcess.getBuiltinModule(url.protocol === "https:" ? "node:https" : "node:http");
+    if (pool === "own" && !agents.has(url.protocol)) agents.set(url.protocol, copyOfGlobalAgent(http));
+    return sendWithNode(http, agents.get(url.protocol), url, exchange);
+  };
+}
+
+/** Returns nothing if the program has installed another kind of agent, for example for a proxy. */
+function copyOfGlobalAgent({ Agent, globalAgent }: Json): unknown {
+  return globalAgent.constructor === Agent ? new Agent(globalAgent.options) : undefined;
+}
+
+function sendWithNode(http: Json, agent: unknown, url: URL, exchange: Exchange): Promise<OpenResponse> {
+  const { method, body, signal } = exchange;
+  const headers = { "accept-encoding": "gzip", ...exchange.headers };
   return new Promise((resolve, reject) => {
-    const request = http.request(url.href, { method, headers: { "accept-encoding": "gzip", ...headers }, signal });
+    const request = http.request(url.href, { method, headers, signal, agent });
     request.on("error", reject);
     request.on("socket", limitConnecting);
     request.on("response", (response: Json) => {

@@ -1,6 +1,11 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer as createHttpServer } from "node:http";
+import { connect, createServer } from "node:net";
+import { pipeline } from "node:stream";
 import { test } from "node:test";
-import { newTopic, Spy } from "./support.js";
+import { Client } from "sluice-client";
+import { newTopic, range, SLUICE_URL, Spy } from "./support.js";
 
 test("a commit whose partitions have moved is no failure", async (t) => {
   const topic = await newTopic([7]);
@@ -12,6 +17,57 @@ test("a commit whose partitions have moved is no failure", async (t) => {
   await spy.client.consume(topic, () => spy.client.stop(), { group: topic, auto_offset_reset: "earliest" });
   assert.notDeepEqual(spy.bodies("commit"), []);
   assert.deepEqual(spy.logged(/commit/), []);
+});
+
+// Behind a load balancer of connections, each connection can lead to another node.
+test("each session keeps one connection of its own", async (t) => {
+  const topic = await newTopic(range(30));
+  const upstream = new URL(SLUICE_URL);
+  // For each connection, the sessions whose requests it has carried, and "produce".
+  const users = [];
+  const relay = createServer((socket) => {
+    const seen = new Set();
+    users.push(seen);
+    socket.on("data", (data) => {
+      const user = /^(?:POST|GET|DELETE) \/api\/\S*?(session-\d|produce)/.exec(data)?.[1];
+      if (user) seen.add(user);
+    });
+    pipeline(socket, connect(upstream.port, upstream.hostname), socket, () => {});
+  });
+  t.after(() => relay.close());
+  await once(relay.listen(0, "127.0.0.1"), "listening");
+  const client = new Client(`http://127.0.0.1:${relay.address().port}`, { log: () => {} });
+  const readAll = async (name) => {
+    const options = { group: `${topic}-${name}`, consumer_id: name, auto_offset_reset: "earliest", max_records: 1 };
+    for await (const record of client.records(topic, options)) {
+      await client.produce(topic, { value: name });
+      if (record.offset === 29) return;
+    }
+  };
+
+  await Promise.all([readAll("session-1"), readAll("session-2")]);
+
+  const ofSessions = users.map((seen) => [...seen].join()).filter((names) => names.includes("session"));
+  assert.deepEqual(ofSessions.sort(), ["session-1", "session-2"]);
+});
+
+// A node that cannot reach the owner keeps the connection open.
+test("a session opens a new connection after 503", async (t) => {
+  const sockets = [];
+  const server = createHttpServer(({ socket }, response) => {
+    sockets.push(socket);
+    response.writeHead(sockets.length === 1 ? 503 : 403).end();
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const client = new Client(`http://127.0.0.1:${server.address().port}`, { log: () => {} });
+
+  await assert.rejects(
+    client.consume("orders", () => {}, { group: "billing" }),
+    { status: 403 },
+  );
+
+  assert.equal(new Set(sockets).size, 2);
 });
 
 test("a RegExp is refused with advice", async (t) => {

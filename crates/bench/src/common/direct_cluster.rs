@@ -55,17 +55,37 @@ impl DirectCluster {
             nodes,
             _ports: ports,
         };
-        join_all(cluster.clients.iter().map(wait_until_ready)).await;
+        cluster.wait_for_all_nodes().await;
+        Ok(cluster)
+    }
+
+    /// Stops a node with SIGTERM, and starts it again. Returns when all nodes are ready and have a
+    /// lease.
+    ///
+    /// # Errors
+    /// If the node does not end, or does not start.
+    pub(crate) async fn restart(&mut self, number: usize) -> Result<(), Error> {
+        let node = &self.nodes[number];
+        node.sigterm();
+        node.wait_exit(START_TIMEOUT).await?;
+        node.restart().await?;
+        // It listens on a new port.
+        self.clients[number] = node.client();
+        self.wait_for_all_nodes().await;
+        Ok(())
+    }
+
+    async fn wait_for_all_nodes(&self) {
+        join_all(self.clients.iter().map(wait_until_ready)).await;
         eventually(START_TIMEOUT, "all nodes have a lease", async || {
-            let status = cluster.cluster_status().await;
+            let status = self.cluster_status().await;
             let nodes = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
             let leased = nodes.iter().filter(|n| n["lease_ms"].as_u64() > Some(0));
-            (leased.count() == cluster.nodes.len())
+            (leased.count() == self.nodes.len())
                 .then_some(())
                 .ok_or(status.clone())
         })
         .await;
-        Ok(cluster)
     }
 
     pub(crate) fn nodes(&self) -> &[TestNode] {
@@ -84,6 +104,20 @@ impl DirectCluster {
     pub(crate) fn cpu_seconds(&self) -> f64 {
         let nodes = self.nodes.iter();
         nodes.map(|node| CpuTime::of(node.pid()).seconds()).sum()
+    }
+
+    /// Returns how many forwarded requests the sessions have got since their nodes started.
+    pub(crate) async fn forwarded_session_requests(&self) -> f64 {
+        const SERIES: &str = r#"sluice_session_requests_total{forwarded="true"} "#;
+        let mut requests = 0.0;
+        for node in &self.nodes {
+            let metrics = node.admin().call(Method::GET, "/metrics", ()).await;
+            let metrics = metrics.expect(200).text;
+            let value = metrics.lines().find_map(|line| line.strip_prefix(SERIES));
+            let value = value.and_then(|value| value.parse::<f64>().ok());
+            requests += value.expect("a node counts forwarded requests");
+        }
+        requests
     }
 
     /// Waits until no node has used much CPU time for half a second, but no longer than `limit`.

@@ -69,6 +69,8 @@ pub(super) struct LoadClient {
     body: Body,
     /// The number of the node that serves it without forwarding.
     pub(super) owner: usize,
+    /// The number of the node that it uses with [`Route::KeptConnection`]. At first, the owner.
+    pub(super) kept_node: usize,
     connections: BTreeMap<usize, KeepAliveConnection>,
 }
 
@@ -78,6 +80,7 @@ impl LoadClient {
             path,
             body,
             owner,
+            kept_node: owner,
             connections: BTreeMap::new(),
         }
     }
@@ -128,6 +131,8 @@ pub(super) enum Route {
     RoundRobin,
     Owner,
     OtherNode,
+    /// Each client stays on one node, as behind a Kubernetes Service.
+    KeptConnection,
 }
 
 /// Lets each client send one request after another until the end of the window.
@@ -146,6 +151,7 @@ pub(super) async fn run_without_pause(
                 Route::RoundRobin => turn,
                 Route::Owner => client.owner,
                 Route::OtherNode => client.owner + 1,
+                Route::KeptConnection => client.kept_node,
             };
             let outcome = client.request(cluster, node % cluster.nodes().len()).await;
             if window.is_open() {

@@ -2,6 +2,7 @@
 
 mod client;
 pub(crate) mod cost;
+mod following;
 pub(crate) mod overload;
 mod plot;
 pub(crate) mod scaling;

@@ -96,5 +96,5 @@ pub use session::{TestSession, offsets_of, partition_offsets};
 pub use shared_fixture::SharedFixture;
 pub use token_issuer::TestTokenIssuer;
 pub use topic::TestTopic;
-pub use traffic::{AllowedErrors, Traffic};
+pub use traffic::{AllowedErrors, FollowedTraffic, Traffic};
 pub use wait::{ConditionResult, eventually};

@@ -50,6 +50,9 @@ impl SimulatedRequest<'_> {
         let began = now();
         let result = client.send(request).await.into_result();
         let ended = now();
+        if !matches!(&result, Ok(response) if response.status < 500) {
+            entry_nodes.disconnect();
+        }
         let outcome = match &result {
             Ok(response) => RequestOutcome::Responded {
                 status: response.status,

@@ -24,6 +24,7 @@ pub struct TrafficBuilder<'a> {
     without: usize,
     write_interval: Duration,
     poll_timeout: Option<Duration>,
+    keeps_connections: bool,
     shared_topic: Option<(String, Arc<Producer>)>,
     options: Value,
 }
@@ -39,6 +40,7 @@ impl<'a> TrafficBuilder<'a> {
             without: 2,
             write_interval: Duration::from_millis(200),
             poll_timeout: None,
+            keeps_connections: false,
             shared_topic: None,
             options: json!({}),
         }
@@ -67,6 +69,13 @@ impl<'a> TrafficBuilder<'a> {
     /// Sets how long polls wait for records. The default is 1 s.
     pub fn poll_timeout(mut self, timeout: Duration) -> Self {
         self.poll_timeout = Some(timeout);
+        self
+    }
+
+    /// Lets each member stay on one node until a request fails. By default, each request goes to
+    /// the next node.
+    pub(super) fn keep_connections(mut self) -> Self {
+        self.keeps_connections = true;
         self
     }
 
@@ -113,10 +122,16 @@ impl<'a> TrafficBuilder<'a> {
         }
         let auto_commit = spec["auto_commit"] == true;
         let mut members = Vec::new();
+        let mut entry_nodes = Vec::new();
         for number in 0..self.with_cursor + self.without {
+            let nodes = if self.keeps_connections {
+                self.cluster.entry_nodes().with_kept_connection()
+            } else {
+                self.cluster.entry_nodes().clone()
+            };
             let mut member = TrafficMember::new(
                 &checker,
-                self.cluster.entry_nodes(),
+                &nodes,
                 &topic,
                 &unique(&format!("member-{number}")),
                 rng.fork(),
@@ -130,6 +145,7 @@ impl<'a> TrafficBuilder<'a> {
                 member.set_poll_timeout(timeout);
             }
             members.push(member);
+            entry_nodes.push(nodes);
         }
         // One after another, so that each placement takes the earlier sessions into account.
         for member in &mut members {
@@ -152,6 +168,7 @@ impl<'a> TrafficBuilder<'a> {
         Traffic {
             members: members.collect(),
             ids,
+            entry_nodes,
             producer,
             mode,
             checker,

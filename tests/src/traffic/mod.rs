@@ -10,6 +10,7 @@
 
 mod allowed_errors;
 mod builder;
+mod followed;
 mod member;
 mod producer;
 
@@ -22,10 +23,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::checker::{AllowedResponses, Contract, HistoryChecker, OffsetsByPartition};
-use crate::{SeededRng, TestCluster, TestKafka, eventually, unique};
+use crate::{EntryNodes, SeededRng, TestCluster, TestKafka, eventually, unique};
 
 pub use allowed_errors::AllowedErrors;
 pub use builder::TrafficBuilder;
+pub use followed::FollowedTraffic;
 pub(crate) use member::MAX_RECORDS;
 pub use member::{CommitPolicy, TrafficMember};
 pub(crate) use producer::Producer;
@@ -77,6 +79,8 @@ async fn run_member(
 pub struct Traffic {
     members: Vec<JoinHandle<TrafficMember>>,
     ids: Vec<String>,
+    /// The nodes of each member, in the order of `ids`.
+    entry_nodes: Vec<EntryNodes>,
     producer: Arc<Producer>,
     mode: watch::Sender<MemberMode>,
     checker: HistoryChecker,

@@ -1,5 +1,6 @@
 //! Tests sessions under random faults in random order. By default, there is one round, with each
-//! kind of fault once. `make soak` lets them run for longer.
+//! kind of fault once. `make soak` lets them run for longer. Then each round also has sessions that
+//! follow their clients.
 //!
 //! | variable | effect |
 //! |---|---|
@@ -27,7 +28,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_tests::{
-    AllowedErrors, SeededRng, TestCluster, TestClusterBuilder, TestKafka, Traffic, eventually,
+    AllowedErrors, FollowedTraffic, SeededRng, TestCluster, TestClusterBuilder, TestKafka, Traffic,
+    eventually,
 };
 use tokio::time::{Instant, timeout};
 
@@ -119,8 +121,19 @@ async fn run_random_faults_on<F>(
     let mut rng = SeededRng::from_env();
     let traffic = start_traffic(6, &cluster, kafka, &mut rng).await;
     let other_traffic = start_other_group(&cluster, kafka, &mut rng).await;
-    let end = Instant::now() + fault_duration(0.0);
+    let duration = fault_duration(0.0);
+    // A session needs 30 s to follow its client, so a short run leaves that out.
+    let followed = if duration.is_zero() {
+        None
+    } else {
+        Some(FollowedTraffic::start(&cluster, kafka, &mut rng).await)
+    };
+    let end = Instant::now() + duration;
     loop {
+        if let Some(followed) = &followed {
+            followed.change_nodes(&cluster).await;
+            log_fault(&traffic, "a session has followed its client");
+        }
         for fault in plan_round(&mut rng) {
             inject_fault(fault, &cluster, &traffic, &mut rng).await;
             traffic.check_commits(kafka).await;
@@ -138,6 +151,9 @@ async fn run_random_faults_on<F>(
     other_traffic.wait_for_new_records().await;
     traffic.finish(&cluster, kafka, allowed_errors).await;
     other_traffic.finish(&cluster, kafka, allowed_errors).await;
+    if let Some(followed) = followed {
+        followed.finish(&cluster, kafka, allowed_errors).await;
+    }
 }
 
 /// Prints the next fault, which helps to explain a failed run.

@@ -1,12 +1,15 @@
 //! Tests many sessions for a long time, on nodes with the usual limit on file descriptors.
 //!
-//! One node after another is killed, drained or stopped, and each one comes back.
+//! One node after another is killed, drained or stopped, and each one comes back. Meanwhile, a few
+//! busy sessions follow clients that change their node.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use sluice_tests::{SeededRng, TestCluster, TestKafka, TestNode, Traffic, eventually};
+use sluice_tests::{
+    FollowedTraffic, SeededRng, TestCluster, TestKafka, TestNode, Traffic, eventually,
+};
 use tokio::time::Instant;
 
 use super::{errors_of_any_fault, post_node_action};
@@ -122,8 +125,10 @@ async fn three_hundred_sessions_go_on_while_nodes_are_killed_drained_and_scaled_
     let cluster = cluster.env("SLUICE_HTTP__ACCESS_LOG", true);
     let cluster = cluster.start().await;
     let begun = Instant::now();
-    let groups = start_groups(&cluster, kafka, &mut SeededRng::from_env()).await;
+    let mut rng = SeededRng::from_env();
+    let groups = start_groups(&cluster, kafka, &mut rng).await;
     eprintln!("{SESSIONS} sessions after {:.1?}", begun.elapsed());
+    let followed = FollowedTraffic::start(&cluster, kafka, &mut rng).await;
     let begun = Instant::now();
     for round in 0.. {
         for (step, fault) in [SoakFault::Kill, SoakFault::Drain, SoakFault::ScaleDown]
@@ -132,6 +137,10 @@ async fn three_hundred_sessions_go_on_while_nodes_are_killed_drained_and_scaled_
         {
             // In three rounds, each fault hits each node once.
             let node = (round + step) % 3;
+            // In three rounds, each fault also comes once while sessions follow their clients.
+            if step == round % 3 {
+                followed.change_nodes(&cluster).await;
+            }
             let since = begun.elapsed();
             inject_fault(fault, node, &cluster, &groups).await;
             wait_for_voters(&cluster, 3).await;
@@ -146,6 +155,9 @@ async fn three_hundred_sessions_go_on_while_nodes_are_killed_drained_and_scaled_
             break;
         }
     }
+    followed
+        .finish(&cluster, kafka, &errors_of_any_fault())
+        .await;
     join_all(groups.into_iter().map(|traffic| async {
         traffic.wait_for_new_records().await;
         traffic

@@ -1,7 +1,8 @@
 //! Hands a busy session over to the node that its requests reach, which saves their forwarding.
 //!
 //! `entries.rs` has the rule. A session moves only if the leader would not rebalance afterwards, so
-//! the two never undo each other's work, and no node gets much more than its share.
+//! no node keeps much more than its share. Owners that decide at the same moment do not see each
+//! other's moves. The leader then moves the surplus away, and it does not come back.
 
 mod entries;
 
@@ -96,6 +97,11 @@ impl<H: SessionHost> Ownership<H> {
                 // A handover stops its session even if it fails, so the next one needs new periods.
                 for started in &moves {
                     by_session.lock().remove(&started.claim.id);
+                    tracing::info!(
+                        consumer_id = %started.claim.id,
+                        to = %started.to.name,
+                        "the session follows its client"
+                    );
                 }
                 start_requested_moves(&self.core, moves);
             }

@@ -6,7 +6,7 @@
 //!             └────────▶ peers.rs ──▶ the same call on another node
 //! ```
 //! `queue*.rs` and `seek.rs` have the calls that this crate makes itself, and `sluice-api` has the
-//! others. `sluice-http` implements [`Peers`].
+//! others. `sluice-http` implements [`Peers`]. `links.rs` notices a node that cannot be reached.
 
 #![allow(
     async_fn_in_trait,
@@ -14,6 +14,7 @@
 )]
 
 mod call;
+mod links;
 mod owner_call;
 mod peers;
 mod queue;
@@ -24,6 +25,7 @@ mod seek;
 mod times;
 
 pub use call::{AckOnDelivery, AttachedRecords, Call, CallError, CodedError, Payload};
+pub use links::Links;
 pub use owner_call::{Addressed, Here, Located, NodeOf, OwnerCall, Recipient, Work};
 pub use peers::{Attempt, PeerCall, PeerError, PeerResponse, Peers, ask_living_nodes};
 pub use queue::{Actions, Describe, Finish, Purge, RetryNow, Start, ToQueue};

@@ -41,6 +41,8 @@ pub(crate) struct Clients {
     pub(crate) tolerance: Tolerance,
     /// The nodes to which the load balancer sends requests.
     pub(crate) entry_nodes: BTreeSet<usize>,
+    /// The nodes to which some clients keep a connection, by the number of the client.
+    pub(crate) kept_nodes: BTreeMap<usize, usize>,
     /// The node to which the load balancer closes its connections.
     pub(crate) lost_node: Option<usize>,
     /// When each client last got records.
@@ -64,14 +66,30 @@ pub(crate) async fn run(number: usize) {
     }
 }
 
+/// How often a client polls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// About three times a second.
+    Slow,
+    /// Without a pause.
+    Busy,
+}
+
+/// Returns the id of the session that a client creates after `count` others.
+pub(crate) fn session_id(number: usize, count: usize) -> ConsumerId {
+    format!("c{number}-{count}").parse().unwrap()
+}
+
 /// Keeps polling one session.
-pub(crate) async fn run_steadily(number: usize) {
+pub(crate) async fn run_steadily(number: usize, pace: Pace) {
     let mut client = Client::new(number, 0);
     let stamp = client.subscribe(LONG_TIMEOUT).await;
     model().set_in_use(&client.id, Some(stamp));
     loop {
         client.poll().await;
-        sleep(ms(fastrand::u64(..600))).await;
+        if pace == Pace::Slow {
+            sleep(ms(fastrand::u64(..600))).await;
+        }
     }
 }
 
@@ -91,7 +109,7 @@ impl Client {
     fn new(number: usize, count: usize) -> Self {
         Self {
             number,
-            id: format!("c{number}-{count}").parse().unwrap(),
+            id: session_id(number, count),
             next: 0,
             sought: 0,
             end: 0,
@@ -199,7 +217,8 @@ impl Client {
 
     async fn request(&self, kind: Kind, effect: Effect) -> Response {
         let tolerance = clients().tolerance;
-        let entry = *fastrand::choice(&clients().entry_nodes).unwrap();
+        let kept_node = clients().kept_nodes.get(&self.number).copied();
+        let entry = kept_node.unwrap_or_else(|| *fastrand::choice(&clients().entry_nodes).unwrap());
         let timeout = match tolerance {
             Tolerance::Downtime | Tolerance::Errors => ms(fastrand::u64(300..8_000)),
             Tolerance::Nothing | Tolerance::Failover => ms(30_000),

@@ -4,6 +4,7 @@
 //!   scenarios.rs  what goes wrong, and what must work afterwards
 //!   cluster.rs    a tokio runtime for each node: a crash drops it, a freeze does not run it
 //!   client.rs ──▶ network.rs ──▶ requests.rs ──▶ node.rs ──▶ session.rs
+//!   transport.rs  the real transport, for a scenario that needs faults of its connections
 //!   queues.rs     the owners of queues; their engines have a simulation of their own
 //!   model.rs      the promises
 //! ```
@@ -27,6 +28,7 @@ mod queues;
 mod requests;
 mod scenarios;
 mod session;
+mod transport;
 
 use std::process::{self, Command};
 use std::time::Duration;
@@ -103,6 +105,31 @@ fn a_new_node_takes_its_queues_slowly_and_none_that_an_operator_has_placed() {
 #[test]
 fn a_node_with_a_blocked_thread_is_replaced_as_quickly_as_a_frozen_one() {
     simulate(scenarios::blocked_node, 2);
+}
+
+#[test]
+fn a_seek_that_arrives_after_its_repetition_does_not_undo_the_next_one() {
+    simulate(scenarios::late_seeks, 2);
+}
+
+#[test]
+fn a_cut_link_between_two_followers_is_reported_and_moves_no_session() {
+    simulate(scenarios::cut_link, 2);
+}
+
+#[test]
+fn busy_sessions_follow_their_clients_within_a_minute_and_then_stay() {
+    simulate(scenarios::clients_at_other_nodes, 1);
+}
+
+#[test]
+fn a_node_that_all_clients_reach_keeps_at_most_one_session_above_its_share() {
+    simulate(scenarios::clients_at_one_node, 1);
+}
+
+#[test]
+fn round_robin_frequent_reconnections_and_idle_clients_move_no_session() {
+    simulate(scenarios::clients_that_are_not_followed, 3);
 }
 
 #[test]

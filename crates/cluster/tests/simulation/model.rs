@@ -23,6 +23,8 @@ struct History {
     used_handovers: Vec<Handover>,
     /// The creation stamp, while a client uses the session.
     in_use: Option<CreationStamp>,
+    /// The target of the latest seek.
+    sought: i64,
 }
 
 #[derive(Default)]
@@ -65,6 +67,12 @@ impl Model {
     pub(crate) fn serves(&mut self, claim: &Claim) {
         let latest = self.history(&claim.id).started.unwrap();
         assert!(claim.epoch == latest, "{claim} serves after epoch {latest}");
+    }
+
+    /// Clients seek only forward, so a lower offset belongs to an earlier seek.
+    pub(crate) fn seeks(&mut self, claim: &Claim, offset: i64) {
+        let latest = std::mem::replace(&mut self.history(&claim.id).sought, offset);
+        assert!(offset >= latest, "{claim} seeks to {offset} after {latest}");
     }
 
     pub(crate) fn set_in_use(&mut self, id: &ConsumerId, stamp: Option<CreationStamp>) {

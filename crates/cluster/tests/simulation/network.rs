@@ -36,6 +36,10 @@ pub(crate) struct Network {
     pub(crate) blocked_since: BTreeMap<usize, Duration>,
     /// One in so many messages suffers each kind of fault. `None` in a healthy network.
     pub(crate) fault_rate: Option<u32>,
+    /// Whether requests are forwarded by `transport.rs`. The faults above do not apply to it.
+    pub(crate) uses_transport: bool,
+    /// How many seeks it has passed on after their connections were reset.
+    pub(crate) late_seeks: usize,
     /// The limit with which nodes start.
     pub(crate) sessions_per_node: Option<u32>,
     /// When a node was last frozen or thawed.

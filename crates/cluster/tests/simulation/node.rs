@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{NodeClock, now};
 use crate::ms;
 use crate::network::{Link, address, network};
+use crate::requests::PeerClient;
 use crate::session::Host;
 
 pub(crate) struct Node {
@@ -25,6 +26,7 @@ pub(crate) struct Node {
     pub(crate) member: ClusterMember,
     pub(crate) ownership: Ownership<Host>,
     pub(crate) host: Host,
+    pub(crate) peers: Arc<PeerClient>,
     /// Each running request has a read guard.
     pub(crate) requests: RwLock<()>,
     tasks: Tasks,
@@ -78,12 +80,17 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
     let agent = &member.membership().unwrap().agent;
     let handovers = ownership.run_handovers(agent.clone(), agent.requested_moves());
     tasks.spawn("handovers", handovers);
+    let following = ownership.clone().follow_clients(agent.clone());
+    tasks.spawn("follow_clients", following);
+    let peer_client = Arc::new(PeerClient::new(number));
+    tasks.spawn("monitor", peer_client.clone().monitor(member.registry()));
     let node = Node {
         number,
         runtime: Handle::current(),
         member,
         ownership,
         host,
+        peers: peer_client,
         requests: RwLock::default(),
         tasks: tasks.clone(),
     };

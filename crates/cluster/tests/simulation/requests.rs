@@ -4,25 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::Caller;
 use sluice_actors::{ResumeFrom, SessionError};
 use sluice_cluster::operations::{
-    Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Located, OwnerCall,
-    PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
+    Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Links, Located,
+    OwnerCall, PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
 };
 use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest};
-use sluice_raft::SessionView;
+use sluice_raft::{NodeState, RegistryHandle, SessionView};
 use sluice_types::{ConsumerId, Epoch, Limit, NodeId, SessionSpec};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::{TICK, now};
-use crate::network::{ConnectionError, Link, call, network, number_at};
+use crate::ms;
+use crate::network::{ConnectionError, call, network, number_at};
 use crate::node::{Node, name};
 use crate::session::Host;
+use crate::transport::NodeTransport;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -63,7 +65,9 @@ pub(crate) enum Failure {
     NotFound,
     Misdirected(Option<Epoch>),
     NoQuorum,
+    /// For a poll, this can be an empty response.
     Unavailable,
+    LinkBroken,
     OutcomeUnknown,
 }
 
@@ -94,7 +98,7 @@ impl Failure {
             Self::NotFound => Applied::Refused,
             Self::Misdirected(_) => Applied::NotHere,
             Self::NoQuorum => Applied::CutOff,
-            Self::Unavailable => Applied::No,
+            Self::Unavailable | Self::LinkBroken => Applied::No,
             Self::OutcomeUnknown => Applied::Unknown,
         }
     }
@@ -124,7 +128,12 @@ pub(crate) fn send(
     })
 }
 
-async fn serve(node: &Node, request: Request, from: Option<usize>, elapsed: Duration) -> Response {
+pub(crate) async fn serve(
+    node: &Node,
+    request: Request,
+    from: Option<usize>,
+    elapsed: Duration,
+) -> Response {
     let _running = node.requests.read().await;
     let began = now();
     let received_at = Instant::now() - elapsed;
@@ -140,11 +149,12 @@ async fn serve(node: &Node, request: Request, from: Option<usize>, elapsed: Dura
         to: request.clone(),
         arguments: Serve(request.effect),
     };
-    let peers = Link(node.number);
-    let response = match route(&node.ownership, &peers, node, &mut call, &addressed).await {
+    let peers = &*node.peers;
+    let response = match route(&node.ownership, peers, node, &mut call, &addressed).await {
         Ok(output) => Ok(output),
         Err(CallError::Session(error)) => Err(error.into()),
         Err(CallError::Coded(error)) => Err(serde_json::from_str(&error.code).unwrap()),
+        Err(CallError::LinkBroken(_)) => Err(Failure::LinkBroken),
         Err(CallError::TimedOut) => Err(Failure::Unavailable),
         Err(CallError::OutcomeUnknown) => Err(Failure::OutcomeUnknown),
         Err(error) => panic!("no request may end with {error:?}"),
@@ -236,7 +246,58 @@ fn through_json<T: DeserializeOwned>(value: &impl Serialize) -> T {
     serde_json::from_slice(&serde_json::to_vec(value).unwrap()).unwrap()
 }
 
-impl Peers for Link {
+/// The calls of a node to the others.
+pub(crate) struct PeerClient {
+    number: usize,
+    links: Links,
+    pub(crate) transport: NodeTransport,
+}
+
+impl PeerClient {
+    pub(crate) fn new(number: usize) -> Self {
+        const DEATH_AFTER: Duration = Duration::from_secs(5);
+        Self {
+            number,
+            links: Links::new(DEATH_AFTER),
+            transport: NodeTransport::new(number),
+        }
+    }
+
+    /// Calls all living nodes every two seconds, as the monitor does.
+    pub(crate) async fn monitor(self: Arc<Self>, registry: RegistryHandle) {
+        loop {
+            let mut others = registry.nodes();
+            others.retain(|it| it.state != NodeState::Dead && it.id.name != name(self.number));
+            let calls = join_all(others.iter().map(|other| self.check_link(other)));
+            tokio::join!(calls, sleep(ms(2_000)));
+        }
+    }
+
+    async fn check_link(&self, other: &sluice_raft::Node) {
+        let to = number_at(other.address.as_str());
+        let calling = call(Some(self.number), to, |_| async {}.boxed());
+        match timeout(ms(1_000), calling).await {
+            Ok(Ok(())) => self.links.note_response(&other.id),
+            Ok(Err(_)) | Err(_) => self.links.note_failure(&other.id),
+        }
+    }
+
+    async fn send(
+        &self,
+        to: usize,
+        request: Request,
+        elapsed: Duration,
+    ) -> Result<Response, ConnectionError> {
+        let uses_transport = network().uses_transport;
+        if uses_transport {
+            self.transport.send(to, request, elapsed).await
+        } else {
+            send(Some(self.number), to, request, elapsed).await
+        }
+    }
+}
+
+impl Peers for PeerClient {
     async fn ask<C: PeerCall>(
         &self,
         _: &sluice_raft::Node,
@@ -246,8 +307,8 @@ impl Peers for Link {
         unreachable!("simulated nodes send no queries")
     }
 
-    fn is_unreachable(&self, _: &NodeId) -> bool {
-        false
+    fn is_unreachable(&self, node: &NodeId) -> bool {
+        self.links.is_broken(node)
     }
 
     async fn forward<C: OwnerCall>(
@@ -261,10 +322,13 @@ impl Peers for Link {
         let request = through_json(&addressed.to);
         let elapsed = call.times.received_at.elapsed();
         let response = tokio::select! {
-            response = send(Some(self.0), to, request, elapsed) => response,
+            response = self.send(to, request, elapsed) => response,
             error = attempt.give_up => return Err(error),
             () = sleep_until(call.times.remote_deadline) => return Err(PeerError::TimedOut),
         };
+        if response.is_ok() {
+            self.links.note_response(&attempt.owner.node);
+        }
         match response {
             Ok(Ok(output)) => Ok(PeerResponse::Served(Ok(through_json(&output)))),
             Ok(Err(Failure::Misdirected(epoch))) => Ok(PeerResponse::Misdirected(epoch)),

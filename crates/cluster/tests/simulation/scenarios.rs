@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_cluster::NodeAdminError;
+use sluice_cluster::operations::Effect;
 use sluice_cluster::ownership::SessionHost;
-use sluice_raft::NodeState;
 use sluice_raft::agent::{ClusterReport, NodeChangeError, Role};
 use sluice_raft::placement::PlacementError;
-use sluice_types::{ConsumerId, CreationStamp};
+use sluice_raft::{NodeState, SessionView};
+use sluice_types::{Claim, ConsumerId, CreationStamp};
 
-use crate::client::{self, Tolerance, clients};
+use crate::client::{self, Pace, Tolerance, clients};
 use crate::cluster::{Cluster, TICK, now};
 use crate::model::model;
 use crate::network::{self, network};
 use crate::node::{Node, name};
 use crate::queues::{self, Owners};
+use crate::requests::{self, Action, Failure, Kind, Request};
 use crate::{chance, choose_by_seed, ms};
 
 const CLIENTS: usize = 6;
@@ -140,11 +142,7 @@ pub(crate) fn blocked_node() {
 /// All nodes are full when one is lost. It gets sessions again when it is back.
 pub(crate) fn full_nodes() {
     network().sessions_per_node = Some(CLIENTS as u32 / 3);
-    let cluster = &mut start_without_clients(3, Tolerance::Failover);
-    for number in 0..CLIENTS {
-        network::spawn(client::run_steadily(number));
-        cluster.run_for(ms(500));
-    }
+    let cluster = &mut start_steady_clients(Tolerance::Failover, Pace::Slow);
     let chosen = cluster.call(0, |node| async move {
         node.member.registry().choose_node(&name(0), |_| true, [])
     });
@@ -354,6 +352,144 @@ pub(crate) fn lost_responses() {
     recover(&mut cluster);
 }
 
+/// A proxy resets connections after it has read a seek, and passes that on seconds later.
+pub(crate) fn late_seeks() {
+    network().uses_transport = true;
+    let cluster = &mut start_nodes(3, Tolerance::Failover);
+    cluster.run_until(ms(120_000), || {
+        let count = network().late_seeks;
+        require(count >= 10, format!("only {count} seeks were late"))
+    });
+    recover(cluster);
+}
+
+/// Two followers cannot reach each other, but both reach the leader.
+pub(crate) fn cut_link() {
+    let cluster = &mut start_steady_clients(Tolerance::Downtime, Pace::Slow);
+    let leader = leader(cluster).unwrap().number;
+    let entry = (leader + 1) % 3;
+    let owner = (leader + 2) % 3;
+    let before = steady_claims();
+    let client = (0..CLIENTS).find(|it| owner_of(*it) == owner).unwrap();
+    let poll = |cluster: &mut Cluster| {
+        let request = Request {
+            id: client::session_id(client, 0),
+            // This cursor confirms nothing, so the session's own client is not disturbed.
+            kind: Kind::Use(Action::Poll {
+                after: -1,
+                is_assigned: false,
+            }),
+            effect: Effect::Poll,
+            timeout: ms(2_000),
+        };
+        cluster.call(entry, |node| async move {
+            requests::serve(&node, request, None, Duration::ZERO).await
+        })
+    };
+
+    begin(cluster, Fault::CutFrom(owner), entry);
+    // So far, the owner may have failed, and a poll waits for the next one.
+    assert_eq!(poll(cluster), Err(Failure::Unavailable));
+    cluster.run_for(ms(12_000));
+    assert_eq!(poll(cluster), Err(Failure::LinkBroken));
+    let since = now();
+    cluster.run_until(RECOVERY_TIME, || all_clients_polled(since));
+
+    end(cluster, Fault::CutFrom(owner), entry);
+    poll(cluster).unwrap();
+    recover(cluster);
+    assert_eq!(steady_claims(), before);
+}
+
+/// Each busy client keeps a connection to a node that is not the owner of its session.
+pub(crate) fn clients_at_other_nodes() {
+    let cluster = &mut start_steady_clients(Tolerance::Nothing, Pace::Busy);
+    connect_beside_owners(1);
+    let kept_nodes = clients().kept_nodes.clone();
+    cluster.run_until(ms(60_000), || {
+        kept_nodes.iter().try_for_each(|(client, node)| {
+            let problem = format!("client {client} is not followed to n{node}");
+            require(owner_of(*client) == *node, problem)
+        })
+    });
+    assert_no_session_moves(cluster);
+}
+
+/// All busy clients keep a connection to the same node.
+pub(crate) fn clients_at_one_node() {
+    let cluster = &mut start_steady_clients(Tolerance::Nothing, Pace::Busy);
+    let entry = choose_node(cluster);
+    clients().kept_nodes = (0..CLIENTS).map(|client| (client, entry)).collect();
+    let sessions_of_entry = || (0..CLIENTS).filter(|it| owner_of(*it) == entry).count();
+    let share = CLIENTS / 3;
+    for _ in 0..600 {
+        cluster.run_for(ms(100));
+        // Both other nodes may hand one over at the same moment.
+        assert!(sessions_of_entry() <= share + 2);
+    }
+    assert_eq!(sessions_of_entry(), share + 1);
+    assert_no_session_moves(cluster);
+}
+
+#[derive(Clone, Copy)]
+enum Unfollowed {
+    RoundRobin,
+    Reconnecting,
+    Idle,
+}
+
+/// Most or all requests are forwarded, but no client is busy at one node for long.
+pub(crate) fn clients_that_are_not_followed() {
+    let kind = choose_by_seed(&[
+        Unfollowed::RoundRobin,
+        Unfollowed::Reconnecting,
+        Unfollowed::Idle,
+    ]);
+    let pace = match kind {
+        Unfollowed::RoundRobin | Unfollowed::Reconnecting => Pace::Busy,
+        Unfollowed::Idle => Pace::Slow,
+    };
+    let cluster = &mut start_steady_clients(Tolerance::Nothing, pace);
+    let before = steady_claims();
+    for turn in 0..3 {
+        match kind {
+            Unfollowed::RoundRobin => {}
+            Unfollowed::Reconnecting => connect_beside_owners(1 + turn % 2),
+            Unfollowed::Idle => connect_beside_owners(1),
+        }
+        cluster.run_for(ms(25_000));
+        assert_eq!(steady_claims(), before);
+    }
+}
+
+/// Returns the session of a steady client.
+fn session_of(client: usize) -> SessionView {
+    let registry = node(0).unwrap().member.registry();
+    registry.lookup(&client::session_id(client, 0)).unwrap()
+}
+
+fn owner_of(client: usize) -> usize {
+    network::number_at(session_of(client).owner.name.as_str())
+}
+
+fn steady_claims() -> Vec<Claim> {
+    (0..CLIENTS).map(|it| session_of(it).claim()).collect()
+}
+
+/// Connects each client to the node whose number is `distance` above that of its session's owner.
+fn connect_beside_owners(distance: usize) {
+    let kept_nodes = (0..CLIENTS).map(|it| (it, (owner_of(it) + distance) % 3));
+    let kept_nodes = kept_nodes.collect();
+    clients().kept_nodes = kept_nodes;
+}
+
+/// Runs for longer than a session needs to follow its client.
+fn assert_no_session_moves(cluster: &mut Cluster) {
+    let before = steady_claims();
+    cluster.run_for(ms(45_000));
+    assert_eq!(steady_claims(), before);
+}
+
 /// Faults overlap, often without a majority, while messages are delayed, lost and repeated.
 pub(crate) fn random_faults() {
     let mut cluster = start(Tolerance::Errors);
@@ -561,6 +697,16 @@ fn start_nodes(size: usize, tolerance: Tolerance) -> Cluster {
     let mut cluster = start_without_clients(size, tolerance);
     (0..CLIENTS).for_each(|number| network::spawn(client::run(number)));
     cluster.run_for(ms(fastrand::u64(500..3_000)));
+    cluster
+}
+
+/// Starts three nodes, and clients that each keep one session.
+fn start_steady_clients(tolerance: Tolerance, pace: Pace) -> Cluster {
+    let mut cluster = start_without_clients(3, tolerance);
+    for number in 0..CLIENTS {
+        network::spawn(client::run_steadily(number, pace));
+        cluster.run_for(ms(500));
+    }
     cluster
 }
 

@@ -358,6 +358,12 @@ impl Session {
         let position = self.0.state.lock().position;
         let seq = self.0.state.lock().seek_seq;
         let is_assigned = self.0.state.lock().mode == Mode::Assigned;
+        // Only the transport promises that a call does not begin after its repetition.
+        if let Action::Seek { offset } = action
+            && network().uses_transport
+        {
+            model().seeks(claim, offset);
+        }
         match action {
             Action::Poll {
                 after,

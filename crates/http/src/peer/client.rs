@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{
-    AckOnDelivery, Addressed, Attempt, Call, CodedError, OwnerCall, PeerCall, PeerError,
+    AckOnDelivery, Addressed, Attempt, Call, CodedError, Links, OwnerCall, PeerCall, PeerError,
     PeerResponse, Peers, Recipient,
 };
 use sluice_cluster::ownership::Owner;
@@ -24,7 +24,6 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::heads::{CallHead, ResponseHead, ServedHead, encode};
-use super::links::Links;
 use super::resolver::own_report;
 use super::{ForwardMetrics, PeerResolver, credentials, peer_error};
 use crate::error::Problem;

@@ -7,13 +7,12 @@
 //!   reply/   ── delivered ════════════════════════════▶           ──▶ the position advances
 //! ```
 //! `raft.rs` does the same for Raft messages. `socket.rs` opens the TCP connections, and
-//! `resolver.rs` finds their IP addresses. `links.rs` notices a node that cannot be reached.
+//! `resolver.rs` finds their IP addresses.
 
 mod arguments;
 mod client;
 pub(crate) mod heads;
 mod kinds;
-mod links;
 mod metrics;
 mod raft;
 mod resolver;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// The failing links of a node. Its monitor calls every other node every two seconds, so they are
 /// known without requests of clients.
-pub(super) struct Links {
+pub struct Links {
     /// How long calls must keep failing.
     broken_after: Duration,
     failing: Mutex<HashMap<NodeId, Failures>>,
@@ -24,7 +24,7 @@ struct Failures {
 
 impl Links {
     /// `death_after` is the silence after which the leader declares a node dead.
-    pub(super) fn new(death_after: Duration) -> Self {
+    pub fn new(death_after: Duration) -> Self {
         Self {
             // If the lost node was the leader, its successor begins to count again.
             broken_after: 2 * death_after,
@@ -32,11 +32,13 @@ impl Links {
         }
     }
 
-    pub(super) fn note_response(&self, node: &NodeId) {
+    /// Records that a node has responded to a call.
+    pub fn note_response(&self, node: &NodeId) {
         self.failing.lock().remove(node);
     }
 
-    pub(super) fn note_failure(&self, node: &NodeId) {
+    /// Records that a call to a node has ended without a response.
+    pub fn note_failure(&self, node: &NodeId) {
         let now = Instant::now();
         let mut failing = self.failing.lock();
         // Nobody calls a node that has ended.
@@ -48,7 +50,8 @@ impl Links {
         failures.last_at = now;
     }
 
-    pub(super) fn is_broken(&self, node: &NodeId) -> bool {
+    /// Returns whether all calls to a node have failed for twice `death_after`.
+    pub fn is_broken(&self, node: &NodeId) -> bool {
         let failing = self.failing.lock();
         let failures = failing.get(node);
         failures.is_some_and(|it| it.last_at - it.first_at >= self.broken_after)

@@ -14,7 +14,7 @@
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
-//! responses.rs the types of the responses that the command line reads
+//! responses.rs the responses that the command line reads, beside those in `sluice-wire`
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
 //! ```

@@ -24,7 +24,7 @@ pub(crate) use sluice_http::route::{
 };
 pub(crate) use sluice_http::routing::{Input, NoParameters, serve_here, serve_routed};
 pub(crate) use sluice_http::state::AppState;
-pub(crate) use sluice_http::{choice, inline_schema, operation, query_route};
+pub(crate) use sluice_http::{operation, query_route};
 pub(crate) use sluice_runtime::Reservation;
 pub(crate) use sluice_runtime::telemetry::traces::TraceSpan;
 pub(crate) use sluice_services::Services;
@@ -32,4 +32,6 @@ pub(crate) use sluice_types::{
     ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, QueueName,
     ReadFilter, Timestamp, TopicName, TopicPartition,
 };
+pub(crate) use sluice_wire::fields::*;
+pub(crate) use sluice_wire::{choice, inline_schema};
 pub(crate) use utoipa::ToSchema;

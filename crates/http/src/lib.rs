@@ -17,7 +17,8 @@
 //! a client can get.
 //!
 //! `api_definition.rs` is what each API declares, and `route/` what each operation declares.
-//! `api_types.rs` has the types of fields. `openapi/` creates the document from all of these.
+//! `api_types.rs` has the types of fields that are not in `sluice-wire`. `openapi/` creates the document
+//! from all of these.
 
 #![forbid(unsafe_code)]
 

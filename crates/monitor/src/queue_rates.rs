@@ -128,7 +128,7 @@ impl DeliveryHistory {
     pub(crate) fn add(&mut self, status: &QueueStatus, at: i64) {
         self.intervals
             .retain(|interval| at - interval.end < RETENTION_MS);
-        self.is_silent = status.depth.is_none();
+        self.is_silent = status.figures.depth.is_none();
         if self.is_silent {
             return;
         }
@@ -147,7 +147,7 @@ impl DeliveryHistory {
 
     fn track_failures(&mut self, latest: Interval, status: &QueueStatus) {
         // A long backoff is no recovery.
-        let has_retries = status.retrying + status.redelivered > 0;
+        let has_retries = status.figures.retrying > Some(0) || status.figures.redelivered > 0;
         let has_failed = latest.deliveries.failed > 0;
         let failures = match self.failures {
             Some(earlier) if has_failed || has_retries => earlier.followed_by(latest),
@@ -217,17 +217,23 @@ impl Monitor {
 
 #[cfg(test)]
 mod tests {
+    use sluice_queues::QueueFigures;
+
     use super::*;
 
     #[test]
     fn a_queue_is_failing_after_a_minute_and_until_it_succeeds_or_has_nothing_to_retry() {
         let mut history = DeliveryHistory::default();
         let mut is_failing = |second: i64, finished_total, failed_total, retrying| {
-            let status = QueueStatus {
+            let figures = QueueFigures {
                 depth: Some(0),
+                retrying: Some(retrying),
+                ..QueueFigures::default()
+            };
+            let status = QueueStatus {
+                figures,
                 finished_total,
                 failed_total,
-                retrying,
                 ..QueueStatus::default()
             };
             history.add(&status, second * 1_000);
@@ -252,8 +258,12 @@ mod tests {
     fn a_rate_is_recent_and_unknown_after_a_change_of_owner() {
         let mut history = DeliveryHistory::default();
         let mut check = |second: i64, finished_total, depth| {
-            let status = QueueStatus {
+            let figures = QueueFigures {
                 depth,
+                ..QueueFigures::default()
+            };
+            let status = QueueStatus {
+                figures,
                 finished_total,
                 ..QueueStatus::default()
             };

@@ -46,7 +46,7 @@ pub(crate) type CheckedQueues = BTreeMap<QueueName, CheckedQueue>;
 impl CheckedQueue {
     fn new(status: QueueStatus, before: Option<DeadLetters>, now: i64) -> Self {
         let DeadLetters(known, risen_at) = before.unwrap_or_default();
-        let count = status.dead_letters.unwrap_or(known);
+        let count = status.figures.dead_letters.unwrap_or(known);
         let dead_letters = DeadLetters(count, if count > known { now } else { risen_at });
         Self {
             status,
@@ -59,15 +59,16 @@ impl CheckedQueue {
     /// are shown beside them, because those are newer.
     fn alerts(&self, spec: &QueueSpec, is_large: bool, round_ms: u64, now: i64) -> Vec<Alert> {
         let status = &self.status;
+        let figures = &status.figures;
         let mut found = Vec::new();
         if let Some(consumers) = &status.foreign_consumers {
             let detail = format!("Messages may be processed twice, because {consumers}.");
             found.push(critical(AlertKind::ForeignConsumer, detail));
         }
-        let Some(depth) = status.depth else {
+        let Some(depth) = figures.depth else {
             let detail = "Kafka does not report the depth of this queue.";
             found.push(warning(AlertKind::BacklogUnknown, detail));
-            if let Some(error) = &status.kafka_error {
+            if let Some(error) = &figures.kafka_error {
                 let detail = format!("Workers may miss messages, because {error}.");
                 found.push(warning(AlertKind::QueueStalled, detail));
             }
@@ -80,11 +81,11 @@ impl CheckedQueue {
         {
             let detail = format!(
                 "Kafka has deleted {} that it had yet to deliver, redrive, or search for a replay.",
-                counted(status.lost, "record")
+                counted(figures.lost, "record")
             );
             found.push(warning(AlertKind::MessagesLost, detail));
         }
-        if let Some(error) = &status.kafka_error {
+        if let Some(error) = &figures.kafka_error {
             found.push(warning(
                 AlertKind::QueueStalled,
                 format!("Workers may miss messages, because {error}."),
@@ -93,23 +94,23 @@ impl CheckedQueue {
             let detail =
                 "It delivers no new messages, because its unfinished ones fill limits.queue_bytes.";
             found.push(warning(AlertKind::QueueStalled, detail));
-        } else if status.stalled_ms.is_some() {
+        } else if figures.stalled_ms.is_some() {
             let detail = "A partition has messages, but waiting workers get none of them.";
             found.push(warning(AlertKind::QueueStalled, detail));
         } else if spec.is_paused {
             let detail = "It is paused, and delivers nothing.";
             found.push(info(AlertKind::QueuePaused, detail));
-        } else if depth > 0 && status.in_flight == 0 && is_idle {
+        } else if depth > 0 && figures.in_flight == Some(0) && is_idle {
             let detail = "It has messages, but no worker.";
             found.push(warning(AlertKind::NoWorkers, detail));
         } else if is_large {
             let time = rounded(SHRINK_TIME);
             let detail = format!("Its depth is large, and has not fallen in {time}.");
             found.push(warning(AlertKind::QueueGrowing, detail));
-        } else if status.oldest_waiting_ms > Some(spec.alert_after_ms.into()) {
+        } else if figures.oldest_waiting_ms > Some(spec.alert_after_ms.into()) {
             let time = rounded(Duration::from_millis(spec.alert_after_ms.into()));
             let mut detail = format!("Its oldest waiting message has waited for more than {time}.");
-            if !status.limited_by.is_empty() {
+            if !figures.limited_by.is_empty() {
                 detail += " Its limits hold messages back.";
             }
             found.push(warning(AlertKind::QueueBehind, detail));
@@ -118,21 +119,21 @@ impl CheckedQueue {
             let detail = "Nearly all deliveries have been failing for more than a minute.";
             found.push(warning(AlertKind::QueueFailing, detail));
         }
-        if let Some(error) = &status.dead_letter_error {
+        if let Some(error) = &figures.dead_letter_error {
             let detail = format!("Its dead letters cannot be written: {error}.");
             found.push(warning(AlertKind::DeadLettersNotWritten, detail));
         }
-        if status.is_read_ahead_limited && !status.is_full {
+        if figures.read_ahead_limited && !status.is_full {
             let detail = "It lacks the memory to read ahead to the end of its topics.";
             found.push(warning(AlertKind::QueueMemoryLow, detail));
         }
-        if let Some(oldest) = status.stuck.first()
+        if let Some(oldest) = figures.stuck.first()
             && !spec.is_paused
         {
             found.push(alert_of_stuck(status, oldest));
-        } else if status.stuck_count > 0 && !spec.is_paused {
+        } else if figures.stuck_count > 0 && !spec.is_paused {
             // The queue can name only those that it has in memory.
-            let detail = format!("It has {}.", counted(status.stuck_count, "stuck message"));
+            let detail = format!("It has {}.", counted(figures.stuck_count, "stuck message"));
             found.push(warning(AlertKind::MessagesStuck, detail));
         }
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
@@ -155,14 +156,14 @@ fn alert_of_stuck(status: &QueueStatus, oldest: &StuckMessage) -> Alert {
         offset,
         ..
     } = oldest;
-    let state = if oldest.is_in_flight && oldest.reason.is_none() && oldest.delivery_count <= 1 {
+    let state = if oldest.in_flight && oldest.reason.is_none() && oldest.delivery_count <= 1 {
         "in flight"
     } else {
         "failing"
     };
     let mut detail = format!(
         "It has {}. Offset {offset} in partition {partition} of {topic} has been {state} for {}.",
-        counted(status.stuck_count, "stuck message"),
+        counted(status.figures.stuck_count, "stuck message"),
         rounded(Duration::from_millis(oldest.stuck_ms)),
     );
     if let Some(worker) = &oldest.worker {
@@ -242,7 +243,7 @@ impl Monitor {
     fn note_checks(&self, checks: Vec<(QueueName, QueueStatus)>, is_first: bool) {
         let depths = checks.iter();
         let now = self.now().as_millis();
-        let depths = depths.map(|(name, it)| (Backlog::Queue(name.clone()), it.depth));
+        let depths = depths.map(|(name, it)| (Backlog::Queue(name.clone()), it.figures.depth));
         self.backlogs.lock().add(now, depths);
         let mut findings = self.findings.lock();
         let mut all = CheckedQueues::new();
@@ -330,11 +331,11 @@ impl QueueMetrics {
             } else {
                 OTHER
             };
-            if let Some(depth) = queue.status.depth {
+            if let Some(depth) = queue.status.figures.depth {
                 self.depths
                     .with_label_values(&[label])
                     .add(depth.cast_signed());
-                let seconds = queue.status.oldest_waiting_ms.unwrap_or(0) / 1_000;
+                let seconds = queue.status.figures.oldest_waiting_ms.unwrap_or(0) / 1_000;
                 let oldest = self.oldest_waiting.with_label_values(&[label]);
                 oldest.set(oldest.get().max(seconds.cast_signed()));
             }
@@ -344,16 +345,22 @@ impl QueueMetrics {
 
 #[cfg(test)]
 mod tests {
+    use sluice_queues::QueueFigures;
+
     use super::*;
 
     #[test]
     fn unwritten_dead_letters_are_an_alert_only_after_a_write_has_failed() {
         let spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
         let kinds = |dead_letter_error| {
-            let status = QueueStatus {
+            let figures = QueueFigures {
                 depth: Some(0),
                 unwritten_dead_letters: 500,
                 dead_letter_error,
+                ..QueueFigures::default()
+            };
+            let status = QueueStatus {
+                figures,
                 ..QueueStatus::default()
             };
             let found = CheckedQueue::new(status, None, 0).alerts(&spec, false, 30_000, 0);
@@ -370,9 +377,13 @@ mod tests {
     fn lost_records_are_an_alert_for_an_hour() {
         let spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
         let kinds_after = |lost_ms| {
-            let status = QueueStatus {
+            let figures = QueueFigures {
                 depth: Some(0),
                 lost: 3,
+                ..QueueFigures::default()
+            };
+            let status = QueueStatus {
+                figures,
                 lost_ms: Some(lost_ms),
                 ..QueueStatus::default()
             };
@@ -387,9 +398,13 @@ mod tests {
     fn a_message_that_waits_for_too_long_is_an_alert_unless_the_queue_is_paused() {
         let mut spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
         let kinds = |spec: &QueueSpec, oldest_waiting_ms| {
-            let status = QueueStatus {
+            let figures = QueueFigures {
                 depth: Some(1),
                 oldest_waiting_ms,
+                ..QueueFigures::default()
+            };
+            let status = QueueStatus {
+                figures,
                 ..QueueStatus::default()
             };
             let found = CheckedQueue::new(status, None, 0).alerts(spec, false, 30_000, 0);
@@ -407,9 +422,14 @@ mod tests {
         let mut before = None;
         let mut check = |minute: i64, depth, dead_letters, lacks_workers, large| {
             let idle_ms = if lacks_workers { 30_000 } else { 0 };
-            let check = QueueStatus {
+            let figures = QueueFigures {
                 depth,
                 dead_letters,
+                in_flight: Some(0),
+                ..QueueFigures::default()
+            };
+            let check = QueueStatus {
+                figures,
                 idle_ms,
                 ..QueueStatus::default()
             };

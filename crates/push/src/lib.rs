@@ -28,7 +28,5 @@ mod status;
 mod target;
 
 pub use pushers::{PushParts, Pushers};
-pub use status::{
-    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, RelayedPushQuery, Slowed,
-};
+pub use status::{FailedMessage, PushQuery, PushStatus, PushStatuses, RelayedPushQuery};
 pub use target::{InvalidTarget, check_target};

@@ -13,6 +13,7 @@ use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{NodeName, PushSpec, QueueName, QueueSpec};
+use sluice_wire::queues::{PushLimit, PushState};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -22,9 +23,7 @@ use crate::event::message_id;
 use crate::flow::{Attempt, Flow, Limits};
 use crate::pushers::{Shared, StatusSlot};
 use crate::rights::check_rights;
-use crate::status::{
-    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, RelayedPushQuery, Slowed,
-};
+use crate::status::{FailedMessage, PushQuery, PushStatus, PushStatuses, RelayedPushQuery};
 use crate::target::{Target, Tls};
 
 /// How often the secret is read again, and how long a failed step is not repeated.
@@ -622,7 +621,7 @@ impl<P: Peers + Clone> Pusher<P> {
             error: error.cloned(),
             in_flight: self.requests.len(),
             is_stopping: self.assignment.is_none(),
-            slowed: self.flow.lowered().map(|limits| Slowed {
+            slowed: self.flow.lowered().map(|limits| PushLimit {
                 concurrency: limits.concurrency,
                 rate_per_second: limits.rate,
                 reason: self.overload.clone(),

@@ -5,20 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::{NodeName, Offset, QueueName, TopicPartition};
-
-/// What the push of a queue does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PushState {
-    /// No node has begun yet.
-    #[default]
-    Starting,
-    Active,
-    Paused,
-    /// Nothing succeeds, and only probes are sent.
-    Down,
-    /// Nothing can be sent: a right or the secret is missing, the URL is not allowed, or Kafka fails.
-    Blocked,
-}
+use sluice_wire::queues::{PushLimit, PushState};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PushStatus {
@@ -29,20 +16,11 @@ pub struct PushStatus {
     /// Whether it only waits for its open requests.
     pub is_stopping: bool,
     /// `None` if only the configuration limits the requests.
-    pub slowed: Option<Slowed>,
+    pub slowed: Option<PushLimit>,
     /// How many tenants are held back, because their requests are refused or keep failing.
     pub slowed_tenants: usize,
     /// The last failure, until its message succeeds or the queue is empty.
     pub last_failure: Option<FailedMessage>,
-}
-
-/// The limits to which overload has lowered a push.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Slowed {
-    pub concurrency: usize,
-    pub rate_per_second: f64,
-    /// The last response that has lowered them.
-    pub reason: String,
 }
 
 /// A message whose request has failed.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_kafka::{Error as KafkaError, ReadPattern, Record};
-use sluice_types::{IsolationLevel, Offsets, QueueGroup, TopicPartition};
+use sluice_types::{IsolationLevel, Offsets, QueueGroup};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::delivery_time::DeliveryTime;
@@ -23,7 +23,7 @@ use crate::engine::SourceRange;
 use crate::search::{Batch, FETCH_BYTES};
 use crate::shared::Inner;
 use crate::state::SourceId;
-use crate::{Error, MessageState, Queue};
+use crate::{AwaitedMessage, Error, MessageState, Queue};
 
 /// For how long after a request the queue delivers only the gaps.
 const HOLD_TIME: Duration = Duration::from_secs(10);
@@ -43,21 +43,11 @@ pub struct HandoverGaps {
     /// How many are known.
     pub count: u64,
     /// The one that is expected to take longest.
-    pub slowest: Option<PendingMessage>,
+    pub slowest: Option<AwaitedMessage>,
     /// The open dead letters. A consumer would skip them, and only the queue can redrive them.
     pub dead_letters: u64,
     /// How many unread offsets have yet to be searched for delayed messages.
     pub unchecked: u64,
-}
-
-/// A message for which a handover waits.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingMessage {
-    pub at: TopicPartition,
-    pub offset: i64,
-    pub state: MessageState,
-    /// In how many milliseconds its delay or backoff ends.
-    pub due_in_ms: Option<u64>,
 }
 
 /// What an owner remembers between the requests of a handover.
@@ -81,7 +71,7 @@ impl HandoverProgress {
 
 /// The result of a search in the records that were not scanned.
 struct UnreadRecords {
-    delayed: Option<PendingMessage>,
+    delayed: Option<AwaitedMessage>,
     unchecked: u64,
 }
 
@@ -221,7 +211,7 @@ impl Inner {
     async fn check_next_records(
         &self,
         ranges: &[SourceRange],
-    ) -> Result<Option<PendingMessage>, Error> {
+    ) -> Result<Option<AwaitedMessage>, Error> {
         let _turn = self.searching.lock().await;
         let _memory = self.parts.memory.reserve_in_transit(FETCH_BYTES);
         let pattern = ReadPattern::Search(self.isolation_of_check());
@@ -268,14 +258,15 @@ impl Inner {
 }
 
 /// A record with an invalid time counts as delayed, because any delivery could be too early.
-fn describe_if_delayed(record: &Record, now_ms: i64) -> Option<PendingMessage> {
+fn describe_if_delayed(record: &Record, now_ms: i64) -> Option<AwaitedMessage> {
     let due_in_ms = match DeliveryTime::of(&record.headers) {
         DeliveryTime::At(time) if time > now_ms => Some(time.abs_diff(now_ms)),
         DeliveryTime::Invalid => None,
         DeliveryTime::At(_) | DeliveryTime::Unset => return None,
     };
-    Some(PendingMessage {
-        at: record.topic_partition(),
+    Some(AwaitedMessage {
+        topic: record.topic.clone(),
+        partition: record.partition,
         offset: record.offset.get(),
         state: MessageState::Delayed,
         due_in_ms,

@@ -7,12 +7,14 @@ use serde_bytes::ByteBuf;
 use sluice_formats::filtered_key;
 use sluice_kafka::Record;
 use sluice_types::{Offset, QueueSpec, TopicPartition};
+use sluice_wire::fields::{ApiOffset, ApiPartition, ApiTopicName};
+use sluice_wire::queues::RecordPosition;
 
 use crate::dead_letters::{decode_copy, to_copy};
 use crate::message::deliver_at;
 use crate::selector::tenant_name;
 use crate::state::{Id, label};
-use crate::{Error, SearchCursor, Selector};
+use crate::{Error, MessageState, ReasonCount, SearchCursor, Searched, Selector};
 
 /// The longest binary key that a list shows.
 const MAX_BINARY_KEY_BYTES: usize = 1_024;
@@ -34,34 +36,13 @@ impl Position {
     }
 }
 
-/// The state of a message, as operators see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MessageState {
-    Waiting,
-    /// An earlier message with its key is unfinished.
-    Blocked,
-    Delayed,
-    InFlight,
-    /// It has failed, and waits for its backoff.
-    Retrying,
-    /// It is a dead letter that is neither redriven nor discarded.
-    Dead,
-    Acknowledged,
-    Cancelled,
-    Discarded,
-    /// Kafka has deleted its record or its dead letter before it was done.
-    Lost,
-    /// The queue does not deliver it, and does not know whether it was done.
-    Ended,
-}
-
-impl MessageState {
-    /// Returns whether it is neither unfinished nor an open dead letter.
-    pub fn has_ended(self) -> bool {
-        matches!(
-            self,
-            Self::Acknowledged | Self::Cancelled | Self::Discarded | Self::Lost | Self::Ended
-        )
+impl From<Position> for RecordPosition {
+    fn from(Position { at, offset }: Position) -> Self {
+        Self {
+            topic: ApiTopicName(at.topic),
+            partition: ApiPartition(at.partition),
+            offset: ApiOffset(offset),
+        }
     }
 }
 
@@ -173,14 +154,6 @@ pub struct ResultPage<T> {
     pub searched: Searched,
 }
 
-/// The records that a request has read from Kafka.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Searched {
-    pub records: u64,
-    /// In milliseconds since 1970.
-    pub oldest_timestamp: Option<i64>,
-}
-
 /// An operator's action on an unfinished message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intervention {
@@ -190,14 +163,6 @@ pub enum Intervention {
     TakeBack,
     /// The message becomes a dead letter, with this reason.
     Reject(Option<Arc<str>>),
-}
-
-/// The result of an [`Intervention`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Intervened {
-    pub is_applied: bool,
-    /// The state before it.
-    pub state: MessageState,
 }
 
 /// One request of an action on the selected messages.
@@ -263,18 +228,6 @@ pub struct ReasonCounts {
     pub other: u64,
     /// When the newest of all was written, in milliseconds since 1970.
     pub last_at: Option<i64>,
-}
-
-/// The dead letters with one kind of reason. Times are milliseconds since 1970.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ReasonCount {
-    /// Their reason, with `*` for ids, URLs and other words that differ between jobs.
-    pub kind: String,
-    /// The reason of one of them.
-    pub reason: String,
-    pub count: u64,
-    pub first_at: i64,
-    pub last_at: i64,
 }
 
 /// The result of redriving or discarding dead letters.

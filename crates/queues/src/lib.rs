@@ -59,31 +59,30 @@ pub use backpressure::{Backpressure, Traffic};
 pub use dead_letters::DeadLetterAction;
 pub use error::{Error, RecoveryCause};
 pub use group::{ForeignCommit, ForeignConsumers, GroupAhead};
-pub use handover::{HandoverGaps, HandoverState, PendingMessage};
+pub use handover::{HandoverGaps, HandoverState};
 pub use inspection::{
-    BulkRequest, CancelledMessages, DeadLetter, InspectedMessage, Intervened, Intervention,
-    MessageState, PageRequest, Position, ReasonCount, ReasonCounts, ResultPage, Searched, ShownKey,
-    ShownRecord, TakenDeadLetters,
+    BulkRequest, CancelledMessages, DeadLetter, InspectedMessage, Intervention, PageRequest,
+    Position, ReasonCounts, ResultPage, ShownKey, ShownRecord, TakenDeadLetters,
 };
 pub use kafka::{
     ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, StoredQueue, log_topic,
 };
 pub use memory::{Memory, StateMemory};
 pub use message::{
-    Action, Cancelled, MAX_DELAY, MAX_HOLD, Message, Outcome, Receipt, add_delay_header,
-    check_delay_header,
+    Action, MAX_DELAY, MAX_HOLD, Message, Outcome, Receipt, add_delay_header, check_delay_header,
 };
 pub use metrics::Metrics;
 pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
 pub use received::Received;
-pub use replay::{
-    ReplayId, ReplayPreview, ReplaySelection, ReplayState, ReplayStatus, ReplayedPartition,
-};
+pub use replay::{ReplayId, ReplayPreview, ReplaySelection, ReplayStatus, ReplayedPartition};
 pub use search::SearchCursor;
 pub use selector::{JobPosition, OffsetRange, SelectedKey, Selector};
 pub use shared::forbid_locks_on_this_thread;
-pub use state::TenantId;
-pub use status::{
-    BlockedKey, InFlightMessage, LimitKind, QueueStatus, StuckMessage, TenantBacklog,
+pub use sluice_wire::queues::{
+    ActionResult, AwaitedMessage, BlockedKey, Cancelled, LimitKind, MessageState,
+    OldestInFlightMessage, QueueFigures, ReasonCount, ReplayState, Searched, StuckMessage,
+    TenantBacklog,
 };
+pub use state::TenantId;
+pub use status::QueueStatus;
 pub use storage::{SharedClock, Storage};

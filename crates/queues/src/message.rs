@@ -208,20 +208,6 @@ pub enum Outcome {
     NotConfirmed,
 }
 
-/// The result of cancelling a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cancelled {
-    /// The message is not delivered any more.
-    Cancelled,
-    /// A worker has it.
-    InFlight,
-    /// It is a dead letter.
-    Dead,
-    /// It has no unfinished message for another reason, or for one that is not known.
-    Ended,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -386,18 +386,18 @@ impl Queue {
         let shared = self.0.lock();
         let mut status = shared.engine.report().status(wall);
         if !shared.knows_ends {
-            status.depth = None;
-            status.workable = None;
-            status.dead_letters = None;
+            status.figures.depth = None;
+            status.figures.workable = None;
+            status.figures.dead_letters = None;
         }
-        if status.unwritten_dead_letters > 0 {
-            status.dead_letter_error = shared.dead_letter_error().map(str::to_owned);
+        if status.figures.unwritten_dead_letters > 0 {
+            status.figures.dead_letter_error = shared.dead_letter_error().map(str::to_owned);
         }
         let error = shared.write_error();
         let error = error.as_ref().or(shared.recent_error(ERROR_SHOWN));
-        status.kafka_error = error.map(ToString::to_string);
+        status.figures.kafka_error = error.map(ToString::to_string);
         status.foreign_consumers = shared.foreign.for_status();
-        status.waiting = shared.waiters.len() as u64;
+        status.figures.waiting = shared.waiters.len() as u64;
         if shared.waiters.is_empty() {
             let idle = shared.asked_at.unwrap_or(self.0.opened_at).elapsed();
             status.idle_ms = idle.as_millis() as u64;

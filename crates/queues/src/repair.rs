@@ -7,7 +7,7 @@ use sluice_types::TopicName;
 use tokio::time::Instant;
 
 use crate::state::Id;
-use crate::{Cancelled, Error, Intervened, Intervention, JobPosition, MessageState, Queue};
+use crate::{ActionResult, Cancelled, Error, Intervention, JobPosition, MessageState, Queue};
 
 /// How long an action waits until the queue has scanned the newest records.
 const ACTION_CATCH_UP_TIME: Duration = Duration::from_secs(3);
@@ -116,7 +116,7 @@ impl Queue {
         &self,
         job: &JobPosition,
         intervention: &Intervention,
-    ) -> Result<Intervened, Error> {
+    ) -> Result<ActionResult, Error> {
         let this = &*self.0;
         let located = self.locate(job).await?;
         let mut result = None;
@@ -135,8 +135,8 @@ impl Queue {
             });
             result = changing.await??;
         }
-        let result = result.unwrap_or_else(|| Intervened {
-            is_applied: false,
+        let result = result.unwrap_or_else(|| ActionResult {
+            applied: false,
             state: self.final_state(&located),
         });
         this.flush().await?;

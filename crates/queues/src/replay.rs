@@ -16,7 +16,7 @@ use crate::engine::{Match, ReplayPlan};
 use crate::search::{BackwardScan, CATCH_UP_TIME, SearchBudget, SearchPart};
 use crate::shared::Inner;
 use crate::state::SourceId;
-use crate::{DeadLetter, Error, MessageState, Queue, SearchCursor, Selector};
+use crate::{DeadLetter, Error, MessageState, Queue, ReplayState, SearchCursor, Selector};
 
 /// What a request needs after it has read the dead letters.
 const START_TIME: Duration = Duration::from_secs(2);
@@ -77,19 +77,6 @@ impl ReplaySelection {
             DeliveryTime::Invalid => false,
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplayState {
-    /// It has not started.
-    Preview,
-    Running,
-    /// It was stopped, but messages that workers had then are unfinished.
-    Stopping,
-    Stopped,
-    /// It has ended, but Kafka has deleted records before it could read or deliver them.
-    Incomplete,
-    Finished,
 }
 
 /// The offsets that a replay reads in one partition.

@@ -189,10 +189,7 @@ impl SearchBudget {
             self.bytes += record.size();
             self.searched.records += 1;
             if record.timestamp >= 0 {
-                let oldest = self
-                    .searched
-                    .oldest_timestamp
-                    .get_or_insert(record.timestamp);
+                let oldest = self.searched.back_to.get_or_insert(record.timestamp);
                 *oldest = record.timestamp.min(*oldest);
             }
         }

@@ -290,7 +290,7 @@ impl Client {
         })
     }
 
-    /// Sends a request, and reads its response as a type of [`sluice_api::responses`].
+    /// Sends a request, and reads its response as a type of [`sluice_wire`] or [`sluice_api::responses`].
     pub(super) async fn fetch<T: DeserializeOwned>(
         &self,
         request: RequestBuilder,

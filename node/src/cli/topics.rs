@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use sluice_api::responses::{ListedTopic, TopicDescription};
 use sluice_types::TopicName;
+use sluice_wire::topics::{ListedTopic, TopicDescription};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::Table;

@@ -2,11 +2,12 @@
 
 use sluice_cluster::queues::{QueueStatuses, StatusQuery};
 use sluice_monitor::QueueRatesQuery;
+use sluice_wire::queues::{InspectedQueue, InspectedQueues};
 
 use super::ask_all;
 use crate::prelude::*;
-use crate::queues::description::{self, QueueDescription, may_read, queue_description};
-use crate::queues::push::{PushDescription, ask_pushers};
+use crate::queues::description::{may_read, queue_description};
+use crate::queues::push::{ask_pushers, push_description};
 
 operation! {
     /// Lists the queues of all principals with their statistics, sorted by name.
@@ -20,37 +21,6 @@ operation! {
         operation_id = "inspectQueues",
         responses((status = 200, description = "The queues", body = InspectedQueues)),
     }
-}
-
-/// The queues of the cluster.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"queues": [example()], "silent_nodes": []}))]
-pub struct InspectedQueues {
-    pub queues: Vec<InspectedQueue>,
-    /// The nodes that did not respond within 250 ms. Their queues have no figures.
-    #[schema(value_type = Vec<String>)]
-    pub silent_nodes: Vec<NodeName>,
-}
-
-/// A queue's description, with its recent rates.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct InspectedQueue {
-    #[serde(flatten)]
-    pub description: QueueDescription,
-    /// How many messages have finished per second, in about the last half minute; `null` until the
-    /// queue has been checked twice under its present owner.
-    #[schema(required)]
-    pub finished_per_second: Option<f64>,
-    /// How many deliveries have failed per second; `null` as for `finished_per_second`.
-    #[schema(required)]
-    pub failed_per_second: Option<f64>,
-}
-
-fn example() -> Value {
-    let mut queue = description::example();
-    queue["finished_per_second"] = json!(41.5);
-    queue["failed_per_second"] = json!(0.2);
-    queue
 }
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
@@ -77,7 +47,7 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
         let status = responses
             .iter_mut()
             .find_map(|(_, statuses)| statuses.remove(&name));
-        let push = PushDescription::new(&name, &spec, &pushers, may_read(request, &spec.topics));
+        let push = push_description(&name, &spec, &pushers, may_read(request, &spec.topics));
         let rate = rates.iter().find_map(|(_, of_node)| of_node.get(&name));
         queues.push(InspectedQueue {
             description: queue_description(request, &name, &spec, status, push),

@@ -4,10 +4,10 @@ use sluice_cluster::group_move::{self, MoveResult, MoveResults};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{Error, SeekTarget};
 use sluice_types::Offsets;
+use sluice_wire::by_partition::ByPartition;
 
 use super::groups::group_in_path;
 use crate::prelude::*;
-use crate::sessions::by_partition::ByPartition;
 
 const ERRORS: &[Code] = &[
     Code::TopicNotFound,

@@ -65,7 +65,7 @@ impl Input for Check {
         let mut parameters = form_urlencoded::parse(query.as_bytes());
         let challenge = parameters.find(|(name, _)| name == "hub.challenge");
         let challenge = challenge.map(|(_, text)| Challenge::new("hub.challenge", text.into()));
-        errors.into_result(Some(Self(challenge.transpose()?)))
+        Ok(errors.into_result(Some(Self(challenge.transpose()?)))?)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {

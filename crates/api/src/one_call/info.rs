@@ -1,5 +1,6 @@
 //! Handles `GET /`, `GET /health` and `GET /topics`.
 
+use sluice_wire::topics::ListedTopic;
 use tokio::time::timeout_at;
 
 use super::{IsoTime, default_group};
@@ -119,20 +120,6 @@ operation! {
         operation_id = "topics",
         responses((status = 200, description = "The topics", body = Vec<ListedTopic>)),
     }
-}
-
-/// A topic and its default consumer group.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topic": "orders", "partitions": 3, "group_id": "sluice-consumer-api-group.orders"}))]
-pub struct ListedTopic {
-    /// The group of the calls of `POST /consume` that name none. `null` if the topic's name is too
-    /// long for that.
-    #[schema(required)]
-    pub group_id: Option<ApiGroupId>,
-    /// The number of partitions.
-    #[schema(minimum = 1)]
-    pub partitions: i32,
-    pub topic: ApiTopicName,
 }
 
 async fn topics(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {

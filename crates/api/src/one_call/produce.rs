@@ -212,7 +212,7 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     } = parser;
     if let Some(json_type) = unexpected_type {
         errors.add("body", format!("must be a JSON object, not {json_type}"));
-        return errors.into_result(None);
+        return Ok(errors.into_result(None)?);
     }
     let mut fields = Fields::<ProduceOneRequest>::from_body(Some(Value::Object(scalars)), errors);
     fields.alias("value", MESSAGE);

@@ -91,7 +91,7 @@ pub(super) fn parse(
     mut errors: FieldErrors,
 ) -> Result<ParsedBody, Problem> {
     let parsed = parse_as(BodyShape::PRODUCE, body, max_records, &mut errors)?;
-    errors.into_result(Some(parsed))
+    Ok(errors.into_result(Some(parsed))?)
 }
 
 /// How the body of a request with records differs from others.

@@ -79,7 +79,7 @@ impl NewSchemas {
             }
             Some((subject?, schema))
         });
-        errors.into_result(Some(Self(schemas)))
+        Ok(errors.into_result(Some(Self(schemas)))?)
     }
 
     pub(super) fn subjects(&self) -> Vec<&str> {

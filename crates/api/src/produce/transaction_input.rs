@@ -141,7 +141,7 @@ impl TransactionRecords {
             let mut errors = FieldErrors::default();
             let parsed = parse_as(ATTACHED_SHAPE, body, max_records, &mut errors)?;
             let records = group_by_topic(parsed, settings, &mut errors);
-            errors.into_result(Some(records))
+            Ok(errors.into_result(Some(records))?)
         };
         *self = parse_body(attached.json.clone(), &attached.buffered_bytes, split).await?;
         Ok(())

@@ -4,11 +4,11 @@ use sluice_cluster::operations::{Cancel, CancelSelected};
 use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
+use sluice_wire::queues::CancelResult;
 
-use super::messages::ApiMessageState;
 use super::search::After;
 use super::selector::{check_scope, check_selector, for_audit, for_event, with_selector};
-use super::{ApiQueueName, MANAGE_ERRORS, RequestedQueue};
+use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -33,7 +33,7 @@ with_selector! {
     #[schema(example = json!({"key": "4711", "state": "delayed"}))]
     struct CancelRequest<ApiPartition, ApiOffset> {
         /// Only messages in this state: `waiting`, `delayed` or `retrying`.
-        state: Option<ApiMessageState>,
+        state: Option<MessageState>,
         /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
         #[schema(default = false)]
         all: bool,
@@ -42,35 +42,6 @@ with_selector! {
         dry_run: bool,
         /// The `next` of the previous response.
         after: Option<After>,
-    }
-}
-
-/// What a cancel has done, or would do.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"cancelled": 1, "in_flight": 0, "complete": true, "next": null}))]
-pub struct CancelResult {
-    /// Only for a position, and not in a dry run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub result: Option<ApiCancelled>,
-    /// How many messages this request has cancelled.
-    pub cancelled: u64,
-    /// How many it has left, because workers have them. These are retried if they fail.
-    pub in_flight: u64,
-    /// False if other selected messages may be left. Then send the request again: with `next` as `after`,
-    /// or later if `next` is `null`, because some records cannot be read now.
-    pub complete: bool,
-    /// `null` at the end of the search.
-    #[schema(required)]
-    pub next: Option<String>,
-}
-
-choice! {
-    /// The result of a cancel. `cancelled`: the message is not delivered any more; `in_flight`: it is too
-    /// late, because a worker has it; `dead`: it is a dead letter; `ended`: it had ended before, and a
-    /// look-up may tell how.
-    pub ApiCancelled(Cancelled) as "CancelOutcome" {
-        Cancelled = "cancelled", InFlight = "in_flight", Dead = "dead", Ended = "ended",
     }
 }
 
@@ -87,7 +58,7 @@ impl Input for CancelInput {
         check_selector(&mut fields);
         let mut body = fields.parse()?;
         let selector = Selector {
-            state: body.state.map(|state| state.0),
+            state: body.state,
             ..body.take_selector()
         };
         check_scope(&selector, body.all)?;
@@ -133,7 +104,7 @@ async fn cancel(
         Some(job) if !is_preview => {
             let result = queue.at_owner(request, Cancel(job)).await?;
             CancelResult {
-                result: Some(ApiCancelled(result)),
+                result: Some(result),
                 cancelled: (result == Cancelled::Cancelled).into(),
                 in_flight: (result == Cancelled::InFlight).into(),
                 complete: true,

@@ -1,18 +1,18 @@
 //! Creates, changes and deletes queues.
 
-use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_cluster::operations::Start;
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess};
-use sluice_types::{MaxDeliveries, QueueGroup, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
+use sluice_types::{QueueGroup, QueueSpec, QueueStart, RetryPolicy};
+use sluice_wire::queues::{ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, QueueDescription};
 
-use super::description::{QueueDescription, describe_queue};
+use super::description::describe_queue;
 use super::limits::{self, MaxInFlight, Rate};
 use super::push::{self, ApiPush, PushConfiguration};
-use super::start::{self, ApiQueueStart};
-use super::{ApiQueueName, CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
+use super::start;
+use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
 
 const START_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -97,70 +97,6 @@ struct QueueConfiguration {
 }
 
 type BackoffMs = Integer<1, 43_200_000>;
-
-/// The field `max_deliveries`: a number, or `"unlimited"`.
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-pub struct ApiMaxDeliveries(pub MaxDeliveries);
-
-impl utoipa::PartialSchema for ApiMaxDeliveries {
-    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-        sluice_http::openapi::schema_from_json(json!({
-            "description": "The number of failed deliveries after which a message becomes a dead letter, or `unlimited`.",
-            "oneOf": [
-                {"type": "integer", "minimum": 1, "maximum": MaxDeliveries::HIGHEST},
-                {"type": "string", "enum": [Self::UNLIMITED]},
-            ],
-        }))
-    }
-}
-
-impl ToSchema for ApiMaxDeliveries {
-    fn name() -> std::borrow::Cow<'static, str> {
-        "MaxDeliveries".into()
-    }
-}
-
-impl ApiMaxDeliveries {
-    const UNLIMITED: &str = "unlimited";
-
-    fn parse(value: &Value) -> Result<Self, String> {
-        if value.as_str() == Some(Self::UNLIMITED) {
-            return Ok(Self(MaxDeliveries::Unlimited));
-        }
-        let highest = MaxDeliveries::HIGHEST;
-        let limit = parse_integer(value, 1..=i64::from(highest))
-            .ok()
-            .and_then(|limit| u16::try_from(limit).ok())
-            .and_then(NonZeroU16::new);
-        let allowed = format!("an integer from 1 to {highest}, or \"unlimited\"");
-        let limit = limit.ok_or_else(|| must_be(allowed, value))?;
-        Ok(Self(MaxDeliveries::Limited(limit)))
-    }
-}
-
-impl Serialize for ApiMaxDeliveries {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            MaxDeliveries::Limited(limit) => serializer.serialize_u16(limit.get()),
-            MaxDeliveries::Unlimited => serializer.serialize_str(Self::UNLIMITED),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for ApiMaxDeliveries {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(&Value::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-    }
-}
-
-choice! {
-    /// The order in which a queue delivers. `none`: any; `key`: messages with the same key in a topic
-    /// one at a time, in the order in which they were written.
-    pub ApiQueueOrder(QueueOrder) as "QueueOrder" {
-        None = "none", Key = "key",
-    }
-}
 
 pub(super) fn parse(
     body: Option<Value>,

@@ -4,12 +4,15 @@ use sluice_cluster::operations::{CountDeadLetters, ListDeadLetters, TakeDeadLett
 use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
+use sluice_wire::queues::{
+    DeadLetterPage, DeadLetterReasons, DiscardResult, ListedDeadLetter, RedriveResult,
+};
 
-use super::search::{After, RecordPosition, Searched, page_request};
+use super::search::{After, page_request};
 use super::selector::{
     check_scope, check_selector, for_audit, for_event, key_base64, with_selector,
 };
-use super::{ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
+use super::{INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
 with_selector! {
@@ -64,41 +67,6 @@ operation! {
     }
 }
 
-/// A page of dead letters.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
-pub struct DeadLetterPage {
-    pub dead_letters: Vec<ListedDeadLetter>,
-    /// Send it as `after` to continue; `null` if the search is complete.
-    #[schema(required)]
-    pub next: Option<String>,
-    pub searched: Searched,
-}
-
-/// A dead letter, with its position in the dead-letter topic.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ListedDeadLetter {
-    pub partition: ApiPartition,
-    pub offset: ApiOffset,
-    /// When it was written, in milliseconds since 1970-01-01 UTC.
-    pub dead_at: i64,
-    /// The last reason that was given for the message, or else `cause`.
-    pub reason: String,
-    /// `rejected` or `max_deliveries`.
-    pub cause: String,
-    /// The key as text, shortened to 100 characters; `null` if it has none.
-    #[schema(required)]
-    pub key: Option<String>,
-    /// The key in Base64, if it is not text and has at most 1,024 bytes; otherwise `null`.
-    #[schema(required)]
-    pub key_base64: Option<String>,
-    /// The timestamp of the message's record, in milliseconds since 1970-01-01 UTC; -1 if it has none.
-    pub timestamp: i64,
-    pub delivery_count: u16,
-    /// The position of the message, which actions take.
-    pub origin: RecordPosition,
-}
-
 async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem> {
     let command = ListDeadLetters {
         selector: search.selector,
@@ -120,7 +88,7 @@ async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem
     Reply::json(&DeadLetterPage {
         dead_letters: dead_letters.collect(),
         next: page.next.map(|cursor| cursor.to_string()),
-        searched: page.searched.into(),
+        searched: page.searched,
     })
 }
 
@@ -141,57 +109,18 @@ operation! {
     }
 }
 
-/// The number of dead letters with each reason.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
-pub struct DeadLetterReasons {
-    /// The most frequent first.
-    pub reasons: Vec<ReasonCount>,
-    /// How many dead letters have reasons beyond `limit`.
-    pub other: u64,
-    /// When the newest of all was written, in milliseconds since 1970-01-01 UTC; `null` if there is none.
-    #[schema(required)]
-    pub last_at: Option<i64>,
-    /// Send it as `after` to continue; `null` if the search is complete.
-    #[schema(required)]
-    pub next: Option<String>,
-    pub searched: Searched,
-}
-
-/// The dead letters with one kind of reason. Times are milliseconds since 1970-01-01 UTC.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ReasonCount {
-    /// Their reason, with `*` for each word that has a digit, `/` or `@`. An HTTP status and the name of an
-    /// error type stay.
-    pub kind: String,
-    /// The reason of one of them.
-    pub reason: String,
-    pub count: u64,
-    /// When the oldest was written.
-    pub first_at: i64,
-    /// When the newest was written.
-    pub last_at: i64,
-}
-
 async fn count(request: &RequestContext, search: Search) -> Result<Reply, Problem> {
     let command = CountDeadLetters {
         selector: search.selector,
         page: search.page,
     };
     let counts = search.queue.at_owner(request, command).await?;
-    let reasons = counts.reasons.items.into_iter().map(|found| ReasonCount {
-        kind: found.kind,
-        reason: found.reason,
-        count: found.count,
-        first_at: found.first_at,
-        last_at: found.last_at,
-    });
     Reply::json(&DeadLetterReasons {
-        reasons: reasons.collect(),
+        reasons: counts.reasons.items,
         other: counts.other,
         last_at: counts.last_at,
         next: counts.reasons.next.map(|cursor| cursor.to_string()),
-        searched: counts.reasons.searched.into(),
+        searched: counts.reasons.searched,
     })
 }
 
@@ -300,20 +229,6 @@ operation! {
     }
 }
 
-/// What a redrive has done, or would do.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"redriven": 12, "complete": true, "next": null}))]
-pub struct RedriveResult {
-    /// How many dead letters this request has given back to the queue.
-    pub redriven: u64,
-    /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
-    /// is `null`, some keys cannot be decoded, and only `key_base64` selects them.
-    pub complete: bool,
-    /// `null` at the end of the dead letters.
-    #[schema(required)]
-    pub next: Option<String>,
-}
-
 async fn redrive(request: &RequestContext, input: Selected) -> Result<Reply, Problem> {
     let taken = take(request, input, DeadLetterAction::Redrive).await?;
     Reply::json(&RedriveResult {
@@ -338,20 +253,6 @@ operation! {
         request_body = DeadLetterSelection,
         responses((status = 200, description = "What the request has done", body = DiscardResult)),
     }
-}
-
-/// What a discard has done, or would do.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"discarded": 1, "complete": true, "next": null}))]
-pub struct DiscardResult {
-    /// How many dead letters this request has discarded.
-    pub discarded: u64,
-    /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
-    /// is `null`, some keys cannot be decoded, and only `key_base64` selects them.
-    pub complete: bool,
-    /// `null` at the end of the dead letters.
-    #[schema(required)]
-    pub next: Option<String>,
 }
 
 async fn discard(request: &RequestContext, input: Selected) -> Result<Reply, Problem> {

@@ -8,7 +8,7 @@ use sluice_cluster::operations::{self as commands, Actions};
 use sluice_http::error::FieldError;
 use sluice_queues::{Action, MAX_DELAY, MAX_HOLD, Outcome, Receipt};
 
-use super::{ApiQueueName, RequestedQueue};
+use super::RequestedQueue;
 use crate::prelude::*;
 
 const MAX_RECEIPTS: usize = 1_000;

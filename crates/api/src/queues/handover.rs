@@ -1,9 +1,9 @@
 //! Hands the Kafka group of a queue over to consumers.
 
-use sluice_queues::{HandoverState, PendingMessage};
+use sluice_queues::HandoverState;
+use sluice_wire::queues::HandoverResult;
 
-use super::messages::ApiMessageState;
-use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
+use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -24,52 +24,6 @@ operation! {
         operation_id = "handOverQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         responses((status = 200, description = "The committed offsets, or what the handover waits for", body = HandoverResult)),
-    }
-}
-
-/// The state of a handover to consumers.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"complete": true, "offsets": {"orders": {"0": 6000}}, "unfinished": 0, "unchecked": 0, "dead_letters": 0, "paused": false, "waiting_for": null}))]
-pub struct HandoverResult {
-    /// Whether the offsets are committed, and the queue is deleted.
-    pub complete: bool,
-    /// Where consumers continue; `null` unless `complete`.
-    #[schema(required)]
-    pub offsets: Option<ApiOffsets>,
-    /// How many messages must end first. There can be more as long as records are `unchecked`.
-    pub unfinished: u64,
-    /// Whether a pause keeps the workers from getting these messages.
-    pub paused: bool,
-    /// The one of them that is expected to take longest, or `null`.
-    #[schema(required)]
-    pub waiting_for: Option<AwaitedMessage>,
-    /// How many dead letters you must first redrive or discard, because a consumer would skip them.
-    pub dead_letters: u64,
-    /// How many records the queue has yet to search for delayed messages, which a consumer would run at once.
-    pub unchecked: u64,
-}
-
-/// A message for which a handover waits.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct AwaitedMessage {
-    pub topic: ApiTopicName,
-    pub partition: ApiPartition,
-    pub offset: i64,
-    pub state: ApiMessageState,
-    /// In how many milliseconds its delay or backoff ends, or `null`.
-    #[schema(required)]
-    pub due_in_ms: Option<u64>,
-}
-
-impl From<PendingMessage> for AwaitedMessage {
-    fn from(message: PendingMessage) -> Self {
-        Self {
-            topic: ApiTopicName(message.at.topic),
-            partition: ApiPartition(message.at.partition),
-            offset: message.offset,
-            state: ApiMessageState(message.state),
-            due_in_ms: message.due_in_ms,
-        }
     }
 }
 
@@ -97,7 +51,7 @@ async fn hand_over(
                 offsets: None,
                 unfinished: gaps.count,
                 paused: known.spec.is_paused,
-                waiting_for: gaps.slowest.map(AwaitedMessage::from),
+                waiting_for: gaps.slowest,
                 dead_letters: gaps.dead_letters,
                 unchecked: gaps.unchecked,
             },

@@ -1,6 +1,5 @@
-//! Parses and describes the limits of a queue.
+//! Parses the limits of a queue.
 
-use sluice_queues::LimitKind;
 use sluice_types::{DeliveryLimits, DeliveryRate};
 
 use crate::prelude::*;
@@ -33,15 +32,5 @@ pub(super) fn from_fields(
     DeliveryLimits {
         rate: rate.map(|rate| rate.0),
         max_in_flight: max_in_flight.map(MaxInFlight::non_zero),
-    }
-}
-
-choice! {
-    /// What holds messages back: a setting of the queue; `tenant_memory` if the unfinished messages of
-    /// a tenant fill its share of the memory; or `push` if that has slowed a tenant or the retries down.
-    pub ApiLimitKind(LimitKind) as "QueueLimit" {
-        MaxInFlight = "max_in_flight", Rate = "rate_per_second",
-        TenantMaxInFlight = "tenant_max_in_flight", TenantRate = "tenant_rate_per_second",
-        TenantMemory = "tenant_memory", Push = "push",
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::ApiQueueName;
 use crate::prelude::*;
 
 operation! {

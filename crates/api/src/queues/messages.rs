@@ -5,13 +5,12 @@ use sluice_cluster::operations::{FindMessages, Intervene};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_monitor::EventKind;
 use sluice_queues::{Action, InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
+use sluice_wire::queues::{ActionResult, FoundMessage, MessagePage, RecordPosition};
 use tokio::time::timeout_at;
 
-use super::search::{After, RecordPosition, Searched, page_request};
+use super::search::{After, page_request};
 use super::selector::{RecordTime, check_selector, job_position, key_base64, with_selector};
-use super::{
-    ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue,
-};
+use super::{INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -35,7 +34,7 @@ operation! {
 with_selector! {
     struct MessagesQuery<PartitionInQuery, OffsetInQuery> {
         /// Only messages in this state, which cannot be `lost`
-        state: Option<ApiMessageState>,
+        state: Option<MessageState>,
         /// The most entries in the response: {min} to {max}, by default {default}
         #[schema(default = 50)]
         limit: Limit<100>,
@@ -44,106 +43,32 @@ with_selector! {
     }
 }
 
-choice! {
-    /// The state of a message. `waiting`: for a worker; `blocked`: behind an earlier message with its key;
-    /// `delayed`: its time has not come; `in_flight`: a worker has it; `retrying`: it has failed, and waits
-    /// for its backoff; `dead`: it is an open dead letter; `acknowledged`: a worker has done it;
-    /// `cancelled`; `discarded`; `lost`: Kafka has deleted its record or its dead letter too early; `ended`:
-    /// it is not delivered, and the queue does not know whether it was done.
-    pub ApiMessageState(MessageState) as "MessageState" {
-        Waiting = "waiting", Blocked = "blocked", Delayed = "delayed", InFlight = "in_flight",
-        Retrying = "retrying", Dead = "dead", Acknowledged = "acknowledged", Cancelled = "cancelled",
-        Discarded = "discarded", Lost = "lost", Ended = "ended",
-    }
-}
-
-/// A page of messages.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"messages": [{"topic": "orders", "partition": 0, "offset": 17, "state": "retrying", "key": "4711", "key_base64": null, "tenant": null, "record": null, "timestamp": 1769860800000i64, "delivery_count": 3, "worker": "billing-2", "reason": "card declined", "due_at": 1769860900000i64, "in_flight_ms": null, "replay": null, "dead_letter": null, "actions": ["run", "cancel", "reject"]}], "complete": true, "next": null, "searched": {"records": 6000, "back_to": 1769000000000i64}}))]
-pub struct MessagePage {
-    pub messages: Vec<FoundMessage>,
-    /// False if messages may be missing: there is a `next`, or some records cannot be read now.
-    pub complete: bool,
-    /// Send it as `after` to continue; `null` at the end of the search.
-    #[schema(required)]
-    pub next: Option<String>,
-    pub searched: Searched,
-}
-
-/// A message and its state. What is not known, or does not apply, is `null`.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct FoundMessage {
-    pub topic: ApiTopicName,
-    pub partition: ApiPartition,
-    pub offset: ApiOffset,
-    pub state: ApiMessageState,
-    /// The key as text, shortened to 100 characters.
-    #[schema(required)]
-    pub key: Option<String>,
-    /// The key in Base64, if it is not text and has at most 1,024 bytes; otherwise `null`.
-    #[schema(required)]
-    pub key_base64: Option<String>,
-    /// The value of the `tenant_header`, shortened like the key.
-    #[schema(required)]
-    pub tenant: Option<String>,
-    /// The timestamp of the record, in milliseconds since 1970-01-01 UTC.
-    #[schema(required)]
-    pub timestamp: Option<i64>,
-    #[schema(required)]
-    pub delivery_count: Option<u16>,
-    /// The worker that has it, or had it last.
-    #[schema(required)]
-    pub worker: Option<String>,
-    /// The last `reason` that was given for it.
-    #[schema(required)]
-    pub reason: Option<String>,
-    /// When its delay or backoff ends, in milliseconds since 1970-01-01 UTC.
-    #[schema(required)]
-    pub due_at: Option<i64>,
-    /// For how many milliseconds it has been in flight.
-    #[schema(required)]
-    pub in_flight_ms: Option<u64>,
-    /// The id of the replay that delivers it.
-    #[schema(required)]
-    pub replay: Option<String>,
-    /// Its dead letter, if it is dead, or was redriven or discarded.
-    #[schema(required)]
-    pub dead_letter: Option<RecordPosition>,
-    /// What can be done with it: `run`, `cancel`, `take_back`, `reject`, `redrive` and `discard`.
-    pub actions: Vec<String>,
-    /// In a look-up by position, the record with its value and headers, in the format `auto`.
-    #[schema(required, value_type = Option<Record>)]
-    pub record: Option<Box<RawValue>>,
-}
-
-impl From<InspectedMessage> for FoundMessage {
-    fn from(message: InspectedMessage) -> Self {
-        let actions: &[&str] = match message.state {
-            MessageState::Waiting | MessageState::Blocked => &["cancel", "reject"],
-            MessageState::Delayed | MessageState::Retrying => &["run", "cancel", "reject"],
-            MessageState::InFlight => &["take_back", "reject"],
-            MessageState::Dead if message.dead_letter.is_some() => &["redrive", "discard"],
-            _ => &[],
-        };
-        Self {
-            topic: ApiTopicName(message.position.at.topic),
-            partition: ApiPartition(message.position.at.partition),
-            offset: ApiOffset(message.position.offset),
-            state: ApiMessageState(message.state),
-            key_base64: key_base64(message.key.as_ref()),
-            key: message.key.map(|key| key.text),
-            tenant: message.tenant,
-            timestamp: message.timestamp,
-            delivery_count: message.delivery_count,
-            worker: message.worker,
-            reason: message.reason,
-            due_at: message.due_at,
-            in_flight_ms: message.in_flight_ms,
-            replay: message.replay,
-            dead_letter: message.dead_letter.map(RecordPosition::from),
-            actions: actions.iter().copied().map(str::to_owned).collect(),
-            record: None,
-        }
+fn found_message(message: InspectedMessage, record: Option<Box<RawValue>>) -> FoundMessage {
+    let actions: &[&str] = match message.state {
+        MessageState::Waiting | MessageState::Blocked => &["cancel", "reject"],
+        MessageState::Delayed | MessageState::Retrying => &["run", "cancel", "reject"],
+        MessageState::InFlight => &["take_back", "reject"],
+        MessageState::Dead if message.dead_letter.is_some() => &["redrive", "discard"],
+        _ => &[],
+    };
+    FoundMessage {
+        topic: ApiTopicName(message.position.at.topic),
+        partition: ApiPartition(message.position.at.partition),
+        offset: ApiOffset(message.position.offset),
+        state: message.state,
+        key_base64: key_base64(message.key.as_ref()),
+        key: message.key.map(|key| key.text),
+        tenant: message.tenant,
+        timestamp: message.timestamp,
+        delivery_count: message.delivery_count,
+        worker: message.worker,
+        reason: message.reason,
+        due_at: message.due_at,
+        in_flight_ms: message.in_flight_ms,
+        replay: message.replay,
+        dead_letter: message.dead_letter.map(RecordPosition::from),
+        actions: actions.iter().copied().map(str::to_owned).collect(),
+        record,
     }
 }
 
@@ -163,7 +88,7 @@ impl Input for Lookup {
         }
         let mut given = fields.parse()?;
         let selector = Selector {
-            state: given.state.map(|state| state.0),
+            state: given.state,
             ..given.take_selector()
         };
         let page = page_request(given.limit, given.after);
@@ -216,16 +141,13 @@ async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem>
             Some(record) => Some(record_as_json(request, record).await?),
             None => None,
         };
-        messages.push(FoundMessage {
-            record,
-            ..message.into()
-        });
+        messages.push(found_message(message, record));
     }
     Reply::json(&MessagePage {
         messages,
         complete: page.is_complete,
         next: page.next.map(|cursor| cursor.to_string()),
-        searched: page.searched.into(),
+        searched: page.searched,
     })
 }
 
@@ -242,16 +164,6 @@ struct MessagePosition {
     offset: ApiOffset,
     /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
     timestamp: Option<RecordTime>,
-}
-
-/// What an action on a message has done.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"applied": true, "state": "retrying"}))]
-pub struct ActionResult {
-    /// False if the action does not apply to a message in this state.
-    pub applied: bool,
-    /// The state before the request.
-    pub state: ApiMessageState,
 }
 
 impl ManagerBody for MessagePosition {}
@@ -274,13 +186,10 @@ async fn intervene(
         intervention,
     };
     let result = queue.at_owner(request, command).await?;
-    if result.is_applied {
+    if result.applied {
         queue.note_event(request, kind, &format!("{verb} {shown}"));
     }
-    Reply::json(&ActionResult {
-        applied: result.is_applied,
-        state: ApiMessageState(result.state),
-    })
+    Reply::json(&result)
 }
 
 operation! {

@@ -11,7 +11,7 @@
 //! handover.rs          hands them back
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
-//! limits.rs            its limits, as fields of both
+//! limits.rs            parses its limits
 //! pause.rs             pauses and resumes it
 //! owner_change.rs      moves it to another node
 //! retry.rs             retries its failed messages now
@@ -22,28 +22,27 @@
 //! list.rs              lists all queues
 //! ```
 
-pub(crate) mod cancel;
-pub(crate) mod configuration;
-pub(crate) mod dead_letters;
+mod cancel;
+mod configuration;
+mod dead_letters;
 pub(crate) mod description;
 mod finish;
-pub(crate) mod handover;
-pub(crate) mod limits;
+mod handover;
+mod limits;
 mod list;
-pub(crate) mod messages;
+mod messages;
 mod owner_change;
 mod pause;
 mod purge;
 pub(crate) mod push;
 mod receive;
-pub(crate) mod replay;
-pub(crate) mod retry;
-pub(crate) mod search;
+mod replay;
+mod retry;
+mod search;
 mod selector;
-pub(crate) mod start;
+mod start;
 #[cfg(test)]
 mod tests;
-mod time;
 pub(crate) mod workers;
 
 use std::collections::BTreeSet;
@@ -185,18 +184,6 @@ const INSPECT_ERRORS: &[Code] = &[
     Code::OwnerUnavailable,
     Code::NoQuorum,
 ];
-
-/// The name of a queue: 1 to 200 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`. It is also the
-/// name of the group under which Kafka's tools show its lag.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = QueueName, value_type = String)]
-#[schema(
-    min_length = 1,
-    max_length = 200,
-    pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$",
-    example = "thumbnails"
-)]
-pub struct ApiQueueName(pub QueueName);
 
 /// The name in the path, for a request that needs only a right for the admin port.
 struct AnyQueue(QueueName);

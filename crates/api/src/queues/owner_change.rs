@@ -2,7 +2,7 @@
 
 use sluice_cluster::queues::MoveError;
 
-use super::{ApiQueueName, queue_in_path};
+use super::queue_in_path;
 use crate::prelude::*;
 
 operation! {

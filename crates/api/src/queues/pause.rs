@@ -1,6 +1,6 @@
 //! Pauses and resumes a queue.
 
-use super::{ApiQueueName, ManagedQueue};
+use super::ManagedQueue;
 use crate::prelude::*;
 
 const PAUSE_ERRORS: &[Code] = &[

@@ -2,7 +2,7 @@
 
 use sluice_monitor::EventKind;
 
-use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
+use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
 operation! {

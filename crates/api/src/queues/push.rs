@@ -4,8 +4,9 @@ use sluice_cluster::operations::Peers;
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
-use sluice_push::{PushQuery, PushState, PushStatuses, RelayedPushQuery, check_target};
+use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
 use sluice_types::{PushSpec, QueueSpec, SecretName};
+use sluice_wire::queues::{PushDescription, PushFailure, PushLimit, PushState};
 use tokio::time::Instant;
 
 use crate::prelude::*;
@@ -148,129 +149,55 @@ pub(super) async fn complete(request: &RequestContext, push: &mut PushSpec) -> R
     Ok(())
 }
 
-choice! {
-    /// What the push of a queue does. `starting`: no node has begun yet; `down`: nothing succeeds, and
-    /// only probes are sent; `blocked`: a right or the secret is missing, the URL is no longer
-    /// allowed, or Kafka cannot be read.
-    pub ApiPushState(PushState) as "PushState" {
-        Starting = "starting", Active = "active", Paused = "paused", Down = "down",
-        Blocked = "blocked",
-    }
-}
-
-/// The configuration of a queue's push, and what it does.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PushDescription {
-    pub url: String,
-    #[schema(value_type = Option<String>, required)]
-    pub secret: Option<SecretName>,
-    #[schema(required)]
-    pub headers: Option<Vec<String>>,
-    pub concurrency: u32,
-    pub timeout_ms: u32,
-    pub key_format: ApiFormat,
-    #[schema(required)]
-    pub value_format: Option<ApiFormat>,
-    pub protobuf_names: ApiProtobufNames,
-    pub protobuf_defaults: bool,
-    /// The principal with whose rights the messages are read; `null` without access control.
-    #[schema(required)]
-    pub principal: Option<String>,
-    pub state: ApiPushState,
-    /// Why it is `down` or `blocked`; otherwise `null`.
-    #[schema(required)]
-    pub error: Option<String>,
-    /// The node that sends the requests; `null` if there is none.
-    #[schema(value_type = Option<String>, required)]
-    pub node: Option<NodeName>,
-    /// How many requests have not ended yet.
-    pub open_requests: usize,
-    /// What is sent at present, because the endpoint was overloaded; `null` if only the configuration
-    /// limits it.
-    #[schema(required)]
-    pub limit: Option<PushLimit>,
-    /// For how many tenants push has slowed down, because their requests are refused or keep failing.
-    pub slowed_tenants: usize,
-    /// The last failure; `null` once its message has succeeded or the queue is empty.
-    #[schema(required)]
-    pub last_failure: Option<PushFailure>,
-}
-
-/// The limit to which push has adapted.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PushLimit {
-    pub concurrency: usize,
-    pub rate_per_second: f64,
-    /// The response that has lowered it.
-    pub reason: String,
-}
-
-/// A message whose request has failed.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PushFailure {
-    pub topic: ApiTopicName,
-    pub partition: ApiPartition,
-    pub offset: ApiOffset,
-    /// The status, or why there is none.
-    pub error: String,
-    /// The start of the response's body; `null` if you may not read the queue's topics, or if the queue no
-    /// longer reads this one.
-    #[schema(required)]
-    pub response: Option<String>,
-}
-
-impl PushDescription {
-    /// `nodes` are the responses to [`ask_pushers`]. Returns `None` if the queue has no push.
-    pub(crate) fn new(
-        queue: &QueueName,
-        spec: &QueueSpec,
-        nodes: &[(NodeName, Option<PushStatuses>)],
-        may_read: bool,
-    ) -> Option<Self> {
-        let push = spec.push.as_ref()?;
-        let found = nodes
-            .iter()
-            .filter_map(|(node, all)| Some((node, all.as_ref()?.get(queue)?)));
-        // While a queue moves, the next node waits for the previous one.
-        let found =
-            found.max_by_key(|(_, status)| (status.state != PushState::Starting, status.in_flight));
-        let (node, status) = found.unzip();
-        let status = status.cloned().unwrap_or_default();
-        Some(Self {
-            url: push.url.clone(),
-            secret: push.secret.clone(),
-            headers: push.headers.clone(),
-            concurrency: push.concurrency.get(),
-            timeout_ms: push.timeout_ms,
-            key_format: ApiFormat(push.key_format),
-            value_format: push.value_format.map(ApiFormat),
-            protobuf_names: ApiProtobufNames(push.protobuf.names),
-            protobuf_defaults: push.protobuf.defaults,
-            principal: push.principal.as_ref().map(|it| it.name.to_string()),
-            state: ApiPushState(if spec.is_paused {
-                PushState::Paused
-            } else {
-                status.state
-            }),
-            error: status.error.filter(|_| !spec.is_paused),
-            node: node.cloned(),
-            open_requests: status.in_flight,
-            limit: status.slowed.map(|it| PushLimit {
-                concurrency: it.concurrency,
-                rate_per_second: (it.rate_per_second * 100.0).round() / 100.0,
-                reason: it.reason,
-            }),
-            slowed_tenants: status.slowed_tenants,
-            last_failure: status.last_failure.map(|it| PushFailure {
-                // The caller's rights were not checked for a topic that was taken out since.
-                response: (may_read && spec.topics.contains(&it.at.topic)).then_some(it.response),
-                topic: ApiTopicName(it.at.topic),
-                partition: ApiPartition(it.at.partition),
-                offset: ApiOffset(it.offset),
-                error: it.error,
-            }),
-        })
-    }
+/// `nodes` are the responses to [`ask_pushers`]. Returns `None` if the queue has no push.
+pub(crate) fn push_description(
+    queue: &QueueName,
+    spec: &QueueSpec,
+    nodes: &[(NodeName, Option<PushStatuses>)],
+    may_read: bool,
+) -> Option<PushDescription> {
+    let push = spec.push.as_ref()?;
+    let found = nodes
+        .iter()
+        .filter_map(|(node, all)| Some((node, all.as_ref()?.get(queue)?)));
+    // While a queue moves, the next node waits for the previous one.
+    let found =
+        found.max_by_key(|(_, status)| (status.state != PushState::Starting, status.in_flight));
+    let (node, status) = found.unzip();
+    let status = status.cloned().unwrap_or_default();
+    Some(PushDescription {
+        url: push.url.clone(),
+        secret: push.secret.clone(),
+        headers: push.headers.clone(),
+        concurrency: push.concurrency.get(),
+        timeout_ms: push.timeout_ms,
+        key_format: ApiFormat(push.key_format),
+        value_format: push.value_format.map(ApiFormat),
+        protobuf_names: ApiProtobufNames(push.protobuf.names),
+        protobuf_defaults: push.protobuf.defaults,
+        principal: push.principal.as_ref().map(|it| it.name.to_string()),
+        state: if spec.is_paused {
+            PushState::Paused
+        } else {
+            status.state
+        },
+        error: status.error.filter(|_| !spec.is_paused),
+        node: node.cloned(),
+        open_requests: status.in_flight,
+        limit: status.slowed.map(|it| PushLimit {
+            rate_per_second: (it.rate_per_second * 100.0).round() / 100.0,
+            ..it
+        }),
+        slowed_tenants: status.slowed_tenants,
+        last_failure: status.last_failure.map(|it| PushFailure {
+            // The caller's rights were not checked for a topic that was taken out since.
+            response: (may_read && spec.topics.contains(&it.at.topic)).then_some(it.response),
+            topic: ApiTopicName(it.at.topic),
+            partition: ApiPartition(it.at.partition),
+            offset: ApiOffset(it.offset),
+            error: it.error,
+        }),
+    })
 }
 
 pub(super) fn node_pushers(state: &AppState, query: &PushQuery) -> PushStatuses {

@@ -13,15 +13,16 @@ use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse, WaitingShare};
 use sluice_types::{Limit, RecordRef};
+use sluice_wire::queues::ApiQueueOrder;
 use tokio::time::timeout_at;
 use tracing::Span;
 
-use super::configuration::{ApiQueueOrder, INTERNAL_NAME, looks_internal, named_topics};
+use super::configuration::{INTERNAL_NAME, looks_internal, named_topics};
 use super::finish::{
     ApiReceipt, ApiReceiptResult, DEFAULT_VISIBILITY_MS, Receipts, Visibility, parse_receipts,
 };
 use super::workers::Receiving;
-use super::{ApiQueueName, CHANGE_ERRORS, RequestedQueue};
+use super::{CHANGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
 /// How much longer a request can take if it creates its queue, and how long it waits at least for the

@@ -4,13 +4,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
 use sluice_monitor::EventKind;
-use sluice_queues::{ReplayId, ReplaySelection, ReplayState, ReplayStatus, SelectedKey};
+use sluice_queues::{ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
+use sluice_wire::queues::{RecordPosition, Replay, ReplayList, ReplayedPartition};
 
-use super::search::{After, RecordPosition};
+use super::search::After;
 use super::selector::{check_scope, check_selector, for_audit, with_selector};
 use super::{
-    ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest,
-    RequestedQueue,
+    INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest, RequestedQueue,
 };
 use crate::prelude::*;
 
@@ -77,134 +77,47 @@ impl ApiReplayId {
     }
 }
 
-choice! {
-    /// The state of a replay. `preview`: it has not started; `running`: it has unfinished messages;
-    /// `stopping`: it was stopped, but workers still hold some; `stopped`; `incomplete`: it has ended,
-    /// but has `deleted_offsets`, so it may have missed messages; `finished`: it has ended without any.
-    pub ApiReplayState(ReplayState) as "ReplayState" {
-        Preview = "preview", Running = "running", Stopping = "stopping", Stopped = "stopped",
-        Incomplete = "incomplete", Finished = "finished",
-    }
-}
-
-/// A replay and its progress. Times are milliseconds since 1970-01-01 UTC.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "offsets": 1200, "deleted_offsets": 0, "left_out": null, "next": null, "note": null, "remaining_offsets": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
-pub struct Replay {
-    pub id: String,
-    pub state: ApiReplayState,
-    /// `null` for `earliest`.
-    #[schema(required)]
-    pub from: Option<i64>,
-    /// `null` for `latest`.
-    #[schema(required)]
-    pub until: Option<i64>,
-    /// `null` if it has none, or if one of its topics has since been taken out of the queue.
-    #[schema(required)]
-    pub key: Option<String>,
-    /// `null` as for `key`.
-    #[schema(required)]
-    pub key_base64: Option<String>,
-    /// `null` as for `key`.
-    #[schema(required)]
-    pub tenant: Option<String>,
-    /// `null` as for `key`.
-    #[schema(required)]
-    pub position: Option<RecordPosition>,
-    /// The end of the range that begins at `position`; `null` as for `key`.
-    #[schema(required)]
-    pub until_offset: Option<i64>,
-    pub include_delayed: bool,
-    pub include_cancelled: bool,
-    /// `null` in a preview.
-    #[schema(required)]
-    pub started_at: Option<i64>,
-    /// How many offsets it searches for the selected messages. A preview counts those as `matching`.
-    pub offsets: u64,
-    /// How many of `offsets` Kafka has deleted before they were searched, or their messages delivered.
-    pub deleted_offsets: u64,
-    /// How many of `offsets` are not searched yet, or have an unfinished message.
-    pub remaining_offsets: u64,
-    /// In a preview, how many messages it would deliver.
-    #[schema(required)]
-    pub matching: Option<u64>,
-    /// In a preview, for how many of them the queue does not know how they have ended, for example because
-    /// they were purged or precede its start.
-    #[schema(required)]
-    pub unknown: Option<u64>,
-    /// In a preview, how many selected records it leaves out: those that are unfinished, dead, delayed,
-    /// cancelled or discarded, or whose key cannot be decoded.
-    #[schema(required)]
-    pub left_out: Option<u64>,
-    /// Set if a preview has more records to count. Send it as `after`, and add up these three counts.
-    #[schema(required)]
-    pub next: Option<String>,
-    /// In a preview, a text for the person who decides.
-    #[schema(required)]
-    pub note: Option<String>,
-    /// Whether an earlier request has started it.
-    pub repeated: bool,
-    /// The partitions that it searches, or that may have lost selected records. Only the newest replay lists them.
-    pub partitions: Vec<ReplayedPartition>,
-}
-
-/// The offsets that a replay reads in one partition.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ReplayedPartition {
-    pub topic: ApiTopicName,
-    pub partition: ApiPartition,
-    pub from: i64,
-    /// The first offset that it does not read.
-    pub until: i64,
-    /// The first offset that Kafka still has, if it has deleted records that may have been in the time
-    /// range; otherwise `null`.
-    #[schema(required)]
-    pub deleted_before: Option<i64>,
-}
-
-impl From<ReplayStatus> for Replay {
-    fn from(status: ReplayStatus) -> Self {
-        let partitions = status.partitions.into_iter().map(|read| ReplayedPartition {
-            topic: ApiTopicName(read.at.topic),
-            partition: ApiPartition(read.at.partition),
-            from: read.offsets.start,
-            until: read.offsets.end,
-            deleted_before: read.deleted_before,
-        });
-        let selector = status.selection.selector;
-        let preview = status.preview.as_ref();
-        Self {
-            id: status.id.to_string(),
-            state: ApiReplayState(status.state),
-            from: selector.from.map(Timestamp::as_millis),
-            until: selector.until.map(Timestamp::as_millis),
-            key: match &selector.key {
-                Some(SelectedKey::Text(text)) => Some(text.clone()),
-                _ => None,
-            },
-            key_base64: match &selector.key {
-                Some(SelectedKey::Bytes(bytes)) => Some(STANDARD.encode(bytes)),
-                _ => None,
-            },
-            position: selector.first_position().cloned().map(RecordPosition::from),
-            until_offset: selector.range.map(|range| range.until.get()),
-            tenant: selector.tenant,
-            include_delayed: status.selection.includes_delayed,
-            include_cancelled: status.selection.includes_cancelled,
-            started_at: status.started_at.map(Timestamp::as_millis),
-            offsets: status.offsets,
-            deleted_offsets: status.deleted_offsets,
-            remaining_offsets: status.remaining_offsets,
-            matching: preview.map(|counted| counted.matching),
-            unknown: preview.map(|counted| counted.unknown),
-            left_out: preview.map(|counted| counted.left_out),
-            next: preview
-                .and_then(|counted| counted.next.as_ref())
-                .map(ToString::to_string),
-            note: preview.is_some().then(|| NOTE_ON_TIMES.to_owned()),
-            repeated: status.is_repeated,
-            partitions: partitions.collect(),
-        }
+fn describe(status: ReplayStatus) -> Replay {
+    let partitions = status.partitions.into_iter().map(|read| ReplayedPartition {
+        topic: ApiTopicName(read.at.topic),
+        partition: ApiPartition(read.at.partition),
+        from: read.offsets.start,
+        until: read.offsets.end,
+        deleted_before: read.deleted_before,
+    });
+    let selector = status.selection.selector;
+    let preview = status.preview.as_ref();
+    Replay {
+        id: status.id.to_string(),
+        state: status.state,
+        from: selector.from.map(Timestamp::as_millis),
+        until: selector.until.map(Timestamp::as_millis),
+        key: match &selector.key {
+            Some(SelectedKey::Text(text)) => Some(text.clone()),
+            _ => None,
+        },
+        key_base64: match &selector.key {
+            Some(SelectedKey::Bytes(bytes)) => Some(STANDARD.encode(bytes)),
+            _ => None,
+        },
+        position: selector.first_position().cloned().map(RecordPosition::from),
+        until_offset: selector.range.map(|range| range.until.get()),
+        tenant: selector.tenant,
+        include_delayed: status.selection.includes_delayed,
+        include_cancelled: status.selection.includes_cancelled,
+        started_at: status.started_at.map(Timestamp::as_millis),
+        offsets: status.offsets,
+        deleted_offsets: status.deleted_offsets,
+        remaining_offsets: status.remaining_offsets,
+        matching: preview.map(|counted| counted.matching),
+        unknown: preview.map(|counted| counted.unknown),
+        left_out: preview.map(|counted| counted.left_out),
+        next: preview
+            .and_then(|counted| counted.next.as_ref())
+            .map(ToString::to_string),
+        note: preview.is_some().then(|| NOTE_ON_TIMES.to_owned()),
+        repeated: status.is_repeated,
+        partitions: partitions.collect(),
     }
 }
 
@@ -258,7 +171,7 @@ async fn replay(
         let deed = format!("started the replay {}", status.id);
         queue.note_event(request, EventKind::ReplayStarted, &deed);
     }
-    Reply::json(&Replay::from(status))
+    Reply::json(&describe(status))
 }
 
 operation! {
@@ -270,13 +183,6 @@ operation! {
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         responses((status = 200, description = "The replays", body = ReplayList)),
     }
-}
-
-/// The last replays of a queue.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"replays": []}))]
-pub struct ReplayList {
-    pub replays: Vec<Replay>,
 }
 
 struct InspectedQueue(RequestedQueue);
@@ -298,7 +204,7 @@ async fn list(
     InspectedQueue(queue): InspectedQueue,
 ) -> Result<Reply, Problem> {
     let replays = queue.at_owner(request, ListReplays).await?;
-    let replays = replays.into_iter().map(Replay::from).collect();
+    let replays = replays.into_iter().map(describe).collect();
     Reply::json(&ReplayList { replays })
 }
 
@@ -328,5 +234,5 @@ async fn stop(
     let status = queue.on_whole_queue(request, StopReplay(id)).await?;
     let deed = format!("stopped the replay {}", status.id);
     queue.note_event(request, EventKind::ReplayStopped, &deed);
-    Reply::json(&Replay::from(status))
+    Reply::json(&describe(status))
 }

@@ -2,8 +2,9 @@
 
 use sluice_cluster::operations::RetryNow;
 use sluice_monitor::EventKind;
+use sluice_wire::queues::RetryResult;
 
-use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
+use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -19,15 +20,6 @@ operation! {
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         responses((status = 200, description = "The messages are due", body = RetryResult)),
     }
-}
-
-/// The result of a retry.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"retried": 12}))]
-pub struct RetryResult {
-    /// How many messages were waiting for their backoff.
-    #[schema(value_type = i64, minimum = 0)]
-    pub retried: u64,
 }
 
 async fn retry(

@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sluice_queues::{JobPosition, Position, SelectedKey, Selector, ShownKey};
+use sluice_wire::queues::{RecordPosition, integer, parse_time};
 
-use super::time::check_range;
 use crate::prelude::*;
 
 const POSITION_FIELDS: [&str; 3] = ["topic", "partition", "offset"];
@@ -56,9 +56,9 @@ macro_rules! with_selector {
             /// Only messages whose record has this timestamp or a later one: `earliest`, a time such as
             /// `2026-01-31T12:00:00Z`, or milliseconds since 1970-01-01 UTC. It is not the time at which
             /// the message was processed.
-            from: Option<super::time::FromTime>,
+            from: Option<sluice_wire::queues::FromTime>,
             /// Only messages whose record has an earlier timestamp: a time, or `latest`.
-            until: Option<super::time::UntilTime>,
+            until: Option<sluice_wire::queues::UntilTime>,
             /// Only messages whose last reason begins with this text. A replay refuses it.
             reason: Option<super::selector::Reason>,
             /// Only messages whose last reason has this `kind`, as `dead-letters/reasons` returns it. A
@@ -103,11 +103,6 @@ macro_rules! with_selector {
     };
 }
 pub(super) use with_selector;
-
-/// Reads a number, or its text in a query.
-pub(super) fn integer(value: &Value) -> Option<i64> {
-    value.as_i64().or_else(|| value.as_str()?.parse().ok())
-}
 
 /// The timestamp of a record, as a number or as the text of a query.
 #[derive(Clone, Copy, Deserr)]
@@ -192,6 +187,15 @@ pub(super) fn check_selector<T: RequestType>(fields: &mut Fields<T>) {
     }
 }
 
+/// Adds an error if the field `until` is not after the field `from`.
+fn check_range<T: RequestType>(fields: &mut Fields<T>) {
+    let from = fields.value("from").and_then(parse_time);
+    let until = fields.value("until").and_then(parse_time);
+    if from.zip(until).is_some_and(|(from, until)| until <= from) {
+        fields.add_error("until", "must be after from");
+    }
+}
+
 fn check_offset_range<T: RequestType>(fields: &mut Fields<T>) {
     if fields.has("timestamp") {
         fields.add_error(
@@ -229,16 +233,16 @@ pub(super) fn check_scope(selector: &Selector, is_all: bool) -> Result<(), Probl
 /// Describes a selector for the audit log, which must have nothing of a record's content.
 pub(super) fn for_audit(selector: &Selector, is_dry_run: bool) -> Value {
     let mut shown = match &selector.job {
-        Some(job) => json!(super::search::RecordPosition::from(job.position.clone())),
+        Some(job) => json!(RecordPosition::from(job.position.clone())),
         None => json!({
             "from": selector.from, "until": selector.until,
             "by_key": selector.key.is_some(), "by_tenant": selector.tenant.is_some(),
             "by_reason": selector.reason.is_some() || selector.kind.is_some(),
-            "state": selector.state.map(super::messages::ApiMessageState),
+            "state": selector.state,
         }),
     };
     if let Some(range) = &selector.range {
-        shown["position"] = json!(super::search::RecordPosition::from(range.first.clone()));
+        shown["position"] = json!(RecordPosition::from(range.first.clone()));
         shown["until_offset"] = json!(range.until);
     }
     shown["dry_run"] = json!(is_dry_run);

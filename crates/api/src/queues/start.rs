@@ -1,94 +1,17 @@
-//! Parses where a queue starts, and finds the offsets for that.
+//! Finds the offsets at which a queue starts.
 
 use std::collections::BTreeSet;
 
 use sluice_cluster::group_move::partitions_of;
 use sluice_cluster::queues::PutMode;
-use sluice_http::error::FieldError;
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_types::{Offsets, PartitionMap, QueueGroup, QueueSpec, QueueStart, StartPoint};
 
-use super::time::ApiTime;
 use crate::prelude::*;
-use crate::sessions::by_partition::ByPartition;
 
 /// The most partitions that an error names.
 const MAX_NAMED: usize = 5;
-
-/// Where a queue starts. In a request, it has only the offsets that the client has given.
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(Value) = Self::parse -> Vec<FieldError>)]
-pub struct ApiQueueStart(pub QueueStart);
-
-inline_schema!(
-    ApiQueueStart = json!({"anyOf": [
-        {"type": "string", "enum": ["earliest", "latest"]},
-        {"type": "object", "minProperties": 1, "additionalProperties": false, "properties": {
-            "group": {"type": "string"},
-            "timestamp": {"type": ["string", "integer"]},
-            "offsets": {"$ref": "#/components/schemas/Offsets"},
-        }},
-    ]})
-);
-
-impl ApiQueueStart {
-    fn parse(value: Value) -> Result<Self, Vec<FieldError>> {
-        let mut errors = FieldErrors::default();
-        let mut offsets = Offsets::new();
-        let members = value.as_object().into_iter().flatten();
-        let mut names = Vec::from_iter(members.map(|(name, _)| name.as_str()));
-        names.sort_unstable();
-        let point = match (value.as_str(), names.as_slice()) {
-            (Some("earliest"), _) => return Ok(Self(QueueStart::Earliest)),
-            (Some("latest"), _) => return Ok(Self(QueueStart::Latest)),
-            (_, ["group"] | ["group", "offsets"]) => errors
-                .parse(".group", value["group"].clone())
-                .map(|ApiGroupId(group)| StartPoint::Group(group)),
-            (_, ["timestamp"]) => errors
-                .parse(".timestamp", value["timestamp"].clone())
-                .map(|ApiTime(time)| StartPoint::Time(time)),
-            (_, ["offsets"]) => Some(StartPoint::Offsets),
-            _ => {
-                let expected =
-                    "earliest, latest, or an object with one of group, timestamp and offsets";
-                return Err(FieldError::of_value(must_be(expected, &value)));
-            }
-        };
-        if let Some(given) = value.get("offsets")
-            && let Some(ByPartition(given)) =
-                errors.parse::<ByPartition<ApiOffset>>(".offsets", given.clone())
-        {
-            offsets = given.map(|_, offset| offset.0);
-        }
-        let point = errors.into_field(point)?.unwrap_or(StartPoint::Offsets);
-        Ok(Self(QueueStart::At { point, offsets }))
-    }
-}
-
-impl Serialize for ApiQueueStart {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let shown = match &self.0 {
-            QueueStart::Earliest => json!("earliest"),
-            QueueStart::Latest => json!("latest"),
-            QueueStart::At { point, offsets } => match point {
-                StartPoint::Group(group) => json!({"group": group, "offsets": offsets}),
-                StartPoint::Time(time) => json!({"timestamp": time}),
-                StartPoint::Offsets => json!({"offsets": offsets}),
-            },
-        };
-        shown.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for ApiQueueStart {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        use serde::de::Error;
-
-        let shown = Value::deserialize(deserializer)?;
-        Self::parse(shown).map_err(|_| D::Error::custom("invalid start"))
-    }
-}
 
 /// Finds and checks the offsets at which a queue starts in the topics that are new to it.
 pub(super) async fn resolve(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sluice_cluster::operations::PeerCall;
 use sluice_monitor::{Worker, WorkerId};
 
-use super::{AnyQueue, ApiQueueName};
+use super::AnyQueue;
 use crate::admin::ask_all;
 use crate::prelude::*;
 

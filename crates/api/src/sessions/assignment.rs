@@ -1,8 +1,8 @@
 //! Returns the partitions of a session, or assigns others manually.
 
 use sluice_actors::Assignment;
+use sluice_wire::by_partition::ListedPartitions;
 
-use super::by_partition::ListedPartitions;
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 

@@ -2,8 +2,8 @@
 
 use sluice_actors::{Commit, SessionError};
 use sluice_http::openapi::{fields_absent, fields_present};
+use sluice_wire::by_partition::ByPartition;
 
-use super::by_partition::ByPartition;
 use super::{CursorText, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 

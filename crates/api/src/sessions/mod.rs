@@ -16,7 +16,6 @@
 //! ```
 
 mod assignment;
-pub(crate) mod by_partition;
 mod commit;
 mod consume;
 mod description;

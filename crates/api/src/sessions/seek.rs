@@ -3,8 +3,8 @@
 use sluice_actors::Seek;
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_kafka::SeekTarget;
+use sluice_wire::by_partition::ByPartition;
 
-use super::by_partition::ByPartition;
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 

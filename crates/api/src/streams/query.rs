@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_streams::{Cursor, Selection, Start, StreamSpec};
+use sluice_wire::schema::parse_choice;
 
 use crate::prelude::*;
 

@@ -216,11 +216,11 @@ impl OwnerCall for Describe {
         let end = Deadline::after(here.call.deadline().remaining() / 4 * 3).instant();
         let describing = async move {
             let is_measured = timeout_at(end, queue.measure()).await.is_ok();
-            let status = queue.status();
-            Ok(QueueStatus {
-                depth: status.depth.filter(|_| is_measured),
-                ..status
-            })
+            let mut status = queue.status();
+            if !is_measured {
+                status.figures.depth = None;
+            }
+            Ok(status)
         };
         here.run_on_queue_thread(describing).await
     }
@@ -338,13 +338,11 @@ impl<P: Peers> Operations<'_, P> {
         } else {
             self.peers.ask(&owner, &query, deadline).await?
         };
-        let status = statuses
+        let mut status = statuses
             .remove(name)
-            .filter(|it| it.kafka_error.is_some())?;
-        Some(QueueStatus {
-            depth: None,
-            ..status
-        })
+            .filter(|it| it.figures.kafka_error.is_some())?;
+        status.figures.depth = None;
+        Some(status)
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use sluice_queues::{
-    BulkRequest, Cancelled, CancelledMessages, DeadLetter, DeadLetterAction, InspectedMessage,
-    Intervened, Intervention, JobPosition, PageRequest, ReasonCounts, ReplayId, ReplaySelection,
-    ReplayStatus, ResultPage, SearchCursor, Selector, TakenDeadLetters,
+    ActionResult, BulkRequest, Cancelled, CancelledMessages, DeadLetter, DeadLetterAction,
+    InspectedMessage, Intervention, JobPosition, PageRequest, ReasonCounts, ReplayId,
+    ReplaySelection, ReplayStatus, ResultPage, SearchCursor, Selector, TakenDeadLetters,
 };
 use sluice_types::TopicName;
 
@@ -57,7 +57,7 @@ impl OwnerCall for Intervene {
     const NAME: &'static str = "queue/intervene";
 
     type To = ToQueue;
-    type Output = Intervened;
+    type Output = ActionResult;
 
     fn effect(&self) -> Effect {
         Effect::WriteOnce

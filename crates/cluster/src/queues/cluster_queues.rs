@@ -150,12 +150,10 @@ impl ClusterQueues {
     }
 
     /// A partition counts as stalled after two intervals of measurement.
-    pub(crate) fn without_short_stall(&self, status: QueueStatus) -> QueueStatus {
+    pub(crate) fn without_short_stall(&self, mut status: QueueStatus) -> QueueStatus {
         let is_long = |ms: &u64| Duration::from_millis(*ms) >= 2 * self.0.lag_interval;
-        QueueStatus {
-            stalled_ms: status.stalled_ms.filter(is_long),
-            ..status
-        }
+        status.figures.stalled_ms = status.figures.stalled_ms.filter(is_long);
+        status
     }
 
     /// Returns a queue from the local copy of the registry.

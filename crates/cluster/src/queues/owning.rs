@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use prometheus::{Gauge, IntGauge};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
-use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus, RecoveryCause};
+use sluice_queues::{
+    Error, KafkaStorage, Memory, Queue, QueueFigures, QueueParts, QueueStatus, RecoveryCause,
+};
 use sluice_runtime::Backoff;
 use sluice_types::{QueueName, QueueSpec};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -180,10 +182,7 @@ impl ClusterQueues {
                     self.without_short_stall(queue.status())
                 }
                 Err(Error::Closed) => continue,
-                Err(error) => QueueStatus {
-                    kafka_error: Some(error.to_string()),
-                    ..QueueStatus::default()
-                },
+                Err(error) => QueueStatus::of_error(&error),
             };
             statuses.insert(name, status);
         }
@@ -448,17 +447,17 @@ impl QueueGauges {
             .queues(None)
             .into_iter()
             .filter_map(|(_, queue)| queue.ok());
-        let all = Vec::from_iter(running.map(|queue| queue.status()));
-        let sum = |of: fn(&QueueStatus) -> u64| all.iter().map(of).sum::<u64>().cast_signed();
+        let all = Vec::from_iter(running.map(|queue| queue.status().figures));
+        let sum = |of: fn(&QueueFigures) -> u64| all.iter().map(of).sum::<u64>().cast_signed();
         self.owned.set(sum(|_| 1));
-        self.in_flight.set(sum(|it| it.in_flight));
+        self.in_flight.set(sum(|it| it.in_flight.unwrap_or(0)));
         self.waiting.set(sum(|it| it.waiting));
         self.unwritten_dead_letters
             .set(sum(|it| it.unwritten_dead_letters));
         self.held_bytes.set(owned.memory.used().cast_signed());
         let oldest = all
             .iter()
-            .filter_map(|it| Some(it.oldest.as_ref()?.in_flight_ms))
+            .filter_map(|it| Some(it.oldest_in_flight.as_ref()?.in_flight_ms))
             .max();
         self.oldest.set(oldest.unwrap_or(0) as f64 / 1_000.0);
     }

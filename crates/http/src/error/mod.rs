@@ -10,7 +10,8 @@ mod record;
 mod tests;
 
 pub use code::{Code, ErrorInfo, Origin};
-pub use problem::{FieldError, Problem, invalid_field, invalid_fields};
+pub use problem::{Problem, invalid_field, invalid_fields};
 pub use problem::{kafka_timeout, node_excluded, schema_registry_not_configured, shutting_down};
 pub use record::{all_records_failed, record_problem};
 pub use sluice_cluster::operations::Applied;
+pub use sluice_wire::errors::FieldError;

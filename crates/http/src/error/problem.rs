@@ -10,6 +10,7 @@ use sluice_admission::{NotIdentified, RateLimited};
 use sluice_cluster::{NodeAdminError, ownership, queues};
 use sluice_raft::agent::NodeChangeError;
 use sluice_types::{Limit, Partitions, Right};
+use sluice_wire::errors::FieldError;
 
 use super::code::Code;
 
@@ -378,25 +379,9 @@ impl From<sluice_kafka::Error> for Problem {
     }
 }
 
-/// One invalid field of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FieldError {
-    /// The field, as a path with dots within the body, or the name of a parameter or header.
-    pub field: String,
-    /// What is wrong with the field. The text continues a sentence that begins with the field.
-    pub message: String,
-}
-
-impl FieldError {
-    pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
-        let field = field.into();
-        let message = message.into();
-        Self { field, message }
-    }
-
-    /// Returns the errors of a field whose value is wrong as a whole.
-    pub fn of_value(message: impl Into<String>) -> Vec<Self> {
-        vec![Self::new("", message)]
+impl From<Vec<FieldError>> for Problem {
+    fn from(field_errors: Vec<FieldError>) -> Self {
+        invalid_fields(field_errors)
     }
 }
 

@@ -11,7 +11,7 @@
 //! }
 //! ```
 //! The struct is both the parser and the schema. Limits stand in the types of its fields
-//! (`api_types.rs`). A field that is absent gets the default of its schema, so do not use
+//! ([`sluice_wire::fields`]). A field that is absent gets the default of its schema, so do not use
 //! `#[deserr(default)]`. A `null` counts as absent, because typed clients send it for fields that
 //! are not set. Unknown fields are refused. Errors are reported in the order of the fields.
 
@@ -25,9 +25,9 @@ use std::rc::Rc;
 use deserr::Deserr;
 use serde_json::{Map, Value, json};
 use sluice_types::Filter;
+use sluice_wire::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
 use utoipa::ToSchema;
 
-use super::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
 use super::filter::{FILTER_NAMES, add_parameter, check_size};
 use crate::error::{FieldError, Problem};
 use crate::openapi::Schemas;
@@ -259,7 +259,7 @@ impl<T: RequestType> Fields<T> {
     /// One error that lists everything that is wrong with the request.
     pub fn parse(self) -> Result<T, Problem> {
         let (parsed, errors) = self.parse_and_continue();
-        errors.into_result(parsed)
+        Ok(errors.into_result(parsed)?)
     }
 
     /// Like [`parse`](Self::parse), for a request that has further parts with further errors.

@@ -51,7 +51,7 @@ struct ValueCondition(());
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
 pub struct ApiFilter(pub Filter);
 
-crate::inline_schema!(
+sluice_wire::inline_schema!(
     ApiFilter = {
         let texts = |description: &str| {
             json!({"description": description, "oneOf": [

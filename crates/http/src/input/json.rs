@@ -53,7 +53,7 @@ pub fn error_reason(error: &serde_json::Error) -> String {
 pub fn unreadable_body(body: &[u8], error: &serde_json::Error) -> Problem {
     match too_large_numbers(body).into_result(Some(())) {
         Ok(()) => malformed_json(body, error),
-        Err(problem) => problem,
+        Err(errors) => errors.into(),
     }
 }
 

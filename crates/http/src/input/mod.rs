@@ -4,7 +4,6 @@
 
 pub mod body;
 pub(crate) mod decompress;
-mod errors;
 mod fields;
 mod filter;
 pub mod json;
@@ -13,7 +12,7 @@ pub mod record_stream;
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_inputs;
 
-pub use errors::{FieldErrors, must_be};
 pub(crate) use fields::declared_fields;
 pub use fields::{Fields, NoFields, RequestType};
 pub use filter::{ApiFilter, FilterParameters};
+pub use sluice_wire::errors::{FieldErrors, must_be};

@@ -7,6 +7,7 @@ mod errors;
 mod schemas;
 
 use serde_json::{Value, json};
+use sluice_wire::fields::ApiTopicName;
 use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
@@ -18,10 +19,10 @@ use utoipa::openapi::{
 
 pub(crate) use errors::ApiLimit;
 use errors::ApiProblem;
-pub use schemas::{INLINE, Schemas, field_among, fields_absent, fields_present, schema_from_json};
+pub use schemas::{Schemas, field_among, fields_absent, fields_present};
+pub use sluice_wire::schema::{INLINE, schema_from_json};
 
 use crate::api_definition::ApiDefinition;
-use crate::api_types::ApiTopicName;
 use crate::reply::JSON;
 use crate::request::times::TIMEOUT_HEADER;
 use crate::route::{PortKind, Route, RouteAccess};

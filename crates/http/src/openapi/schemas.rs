@@ -1,6 +1,6 @@
 //! Collects the schemas of the document, and adds what utoipa's derive cannot express:
 //!
-//! - A type with [`inline_schema!`](crate::inline_schema) is written out at each field.
+//! - A type with [`inline_schema!`](sluice_wire::inline_schema) is written out at each field.
 //! - A field with a default is not required, and can be `null`.
 //! - In a description, `{min}`, `{max}` and `{default}` stand for those values of the schema.
 //!
@@ -18,17 +18,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
+use sluice_wire::schema::{INLINE, schema_from_json};
 use utoipa::ToSchema;
-use utoipa::openapi::extensions::Extensions;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
-use utoipa::openapi::schema::SchemaType;
-use utoipa::openapi::{Components, ObjectBuilder, OpenApi, Ref, RefOr, Required, Schema};
+use utoipa::openapi::{Components, OpenApi, Ref, RefOr, Required};
 
 use crate::input::{RequestType, declared_fields};
 use crate::reply::JSON;
-
-/// The prefix of the names of the schemas that are written out where they are used.
-pub const INLINE: &str = "inline:";
 
 const PLACEHOLDERS: [(&str, &[&str]); 3] = [
     ("{min}", &["minimum", "minLength", "minItems"]),
@@ -231,15 +227,6 @@ fn for_people(value: &Value) -> String {
         (_, Some(text)) => text.to_owned(),
         _ => value.to_string(),
     }
-}
-
-/// utoipa's types lack some keywords, but they write extensions next to their other members.
-pub fn schema_from_json(schema: Value) -> RefOr<Schema> {
-    let keywords = schema.as_object().cloned().unwrap_or_default();
-    let schema = ObjectBuilder::new().schema_type(SchemaType::AnyValue);
-    schema
-        .extensions(Some(Extensions::from_iter(keywords)))
-        .into()
 }
 
 /// Returns a schema that requires all these fields. A field that is `null` counts as absent.

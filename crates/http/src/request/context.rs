@@ -279,7 +279,7 @@ impl RequestContext {
     /// # Errors
     /// 422 if the request has a query parameter.
     pub fn check_no_query(&self) -> Result<(), Problem> {
-        self.query_errors().into_result(Some(()))
+        Ok(self.query_errors().into_result(Some(()))?)
     }
 
     /// Reads the body and parses it. Returns `None` if there is none.

@@ -17,7 +17,7 @@ use super::view::QueueView;
 use crate::state::{Bookkeeping, Due, Entry, ForeignProgress, Id, SourceId};
 use crate::storage::GroupCommit;
 use crate::time::QueueTime;
-use crate::{ForeignCommit, GroupAhead, HandoverGaps, HandoverState, MessageState, PendingMessage};
+use crate::{AwaitedMessage, ForeignCommit, GroupAhead, HandoverGaps, HandoverState, MessageState};
 
 /// Messages that must end before a handover, described by the first of them.
 struct Gap {
@@ -236,10 +236,12 @@ fn unread_gaps(queue: QueueView<'_>) -> impl Iterator<Item = Gap> {
         .chain(replayed.map(move |range| unread_before(range.source, range.offsets.end)))
 }
 
-fn describe(queue: QueueView<'_>, gap: &Gap) -> PendingMessage {
+fn describe(queue: QueueView<'_>, gap: &Gap) -> AwaitedMessage {
     let due = gap.due.filter(|due| *due > queue.now);
-    PendingMessage {
-        at: queue.sources.topic_partition_of(gap.first).clone(),
+    let at = queue.sources.topic_partition_of(gap.first);
+    AwaitedMessage {
+        topic: at.topic.clone(),
+        partition: at.partition,
         offset: gap.first.offset,
         state: gap.state,
         due_in_ms: due.map(|due| (due - queue.now).as_millis() as u64),

@@ -14,7 +14,7 @@ use crate::message::deliver_at;
 use crate::state::{
     Bookkeeping, DeadLetterCause, Ending, Entry, Id, MessageMeta, ReadyCause, SourceId, Stage,
 };
-use crate::{Cancelled, CancelledMessages, Error, Intervened, Intervention, MessageState};
+use crate::{ActionResult, Cancelled, CancelledMessages, Error, Intervention, MessageState};
 
 /// Up to this many messages leave the backlogs one by one. More cost a snapshot and the cached records.
 const MAX_SINGLE_REMOVALS: usize = 16;
@@ -37,7 +37,7 @@ impl<'a> Repairs<'a> {
         intervention: &Intervention,
         unread: Option<Record>,
         wall: Timestamp,
-    ) -> Result<Option<Intervened>, Error> {
+    ) -> Result<Option<ActionResult>, Error> {
         let unread = unread.filter(|record| {
             self.store.sources().is_unread(id) && self.store.sources().may_take(id.source, record)
         });
@@ -91,7 +91,10 @@ impl<'a> Repairs<'a> {
             }
             self.apply_intervention(id, intervention);
         }
-        Ok(Some(Intervened { is_applied, state }))
+        Ok(Some(ActionResult {
+            applied: is_applied,
+            state,
+        }))
     }
 
     fn apply_intervention(&mut self, id: Id, intervention: &Intervention) {

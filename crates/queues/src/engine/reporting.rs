@@ -14,7 +14,9 @@ use crate::state::{
     Stage, Stored, TenantId,
 };
 use crate::time::QueueTime;
-use crate::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
+use crate::{
+    BlockedKey, OldestInFlightMessage, QueueFigures, QueueStatus, StuckMessage, TenantBacklog,
+};
 
 /// How many keys, tenants and stuck messages the status lists.
 const MAX_LISTED: usize = 5;
@@ -86,46 +88,57 @@ impl<'a> Report<'a> {
 
     /// Returns the part of the status that the engine knows. `wall` is the current time.
     pub(crate) fn status(&self, wall: Timestamp) -> QueueStatus {
+        let last_loss = self.queue.state.losses.last_deleted_at;
+        QueueStatus {
+            figures: self.figures(wall),
+            topics: self.queue.spec.topics.clone(),
+            lost_ms: last_loss.map(|at| self.millis_since(at)),
+            finished_total: self.queue.history.finished(),
+            failed_total: self.queue.history.failed(),
+            is_full: self.queue.capacity().is_full(),
+            ..QueueStatus::default()
+        }
+    }
+
+    fn figures(&self, wall: Timestamp) -> QueueFigures {
         let sources = self.queue.sources;
         let longest_stall = sources.longest_stall(self.queue.now);
         let topics = sources.of_topics().filter(|known| known.partition.exists);
         let losses = self.queue.state.losses;
         // Each first message must be decoded, and there can be one for every key.
         let backlogs = Vec::from_iter(self.active_backlogs());
-        let mut status = QueueStatus {
-            topics: self.queue.spec.topics.clone(),
+        let mut figures = QueueFigures {
             dead_letters: Some(sources.open_dead_letters()),
             lost: losses.deleted,
-            lost_ms: losses.last_deleted_at.map(|at| self.millis_since(at)),
             compacted: losses.compacted,
-            finished_total: self.queue.history.finished(),
-            failed_total: self.queue.history.failed(),
             stalled_ms: longest_stall.map(|stall| stall.as_millis() as u64),
-            is_full: self.queue.capacity().is_full(),
-            is_read_ahead_limited: self.queue.capacity().is_read_ahead_limited(),
-            oldest: self.oldest_in_flight(),
+            read_ahead_limited: self.queue.capacity().is_read_ahead_limited(),
+            oldest_in_flight: self.oldest_in_flight(),
             oldest_waiting_ms: self.oldest_waiting_ms(&backlogs, wall),
             blocked_keys: self.blocked_keys(&backlogs),
             tenants: self.largest_tenants(&backlogs),
-            ..QueueStatus::default()
+            ..QueueFigures::default()
         };
         let mut depth: u64 = topics
             .map(|known| known.source.unread_before(known.partition.end))
             .sum();
         depth += self.queue.sources.unread_of_replay();
         let mut unclassified = depth;
+        let mut in_flight = 0;
+        let mut delayed = 0;
+        let mut retrying = 0;
         for entry in self.active_entries() {
             match entry.stage {
                 Stage::Delayed { until } | Stage::Postponed { until } if until > self.queue.now => {
-                    status.delayed += 1;
+                    delayed += 1;
                 }
-                Stage::Retrying { .. } => status.retrying += 1,
-                Stage::Dead { .. } => status.unwritten_dead_letters += 1,
+                Stage::Retrying { .. } => retrying += 1,
+                Stage::Dead { .. } => figures.unwritten_dead_letters += 1,
                 _ => depth += 1,
             }
             if entry.open_lease().is_some() {
-                status.in_flight += 1;
-                status.redelivered += u64::from(entry.delivery_count() > 1);
+                in_flight += 1;
+                figures.redelivered += u64::from(entry.delivery_count() > 1);
             }
         }
         for page in self.queue.state.pages.values() {
@@ -133,27 +146,30 @@ impl<'a> Report<'a> {
             depth += overdue;
             unclassified += overdue;
             match page.kind {
-                PageKind::Delayed | PageKind::Postponed => status.delayed += page.len() - overdue,
-                PageKind::Retrying => status.retrying += page.len() - overdue,
+                PageKind::Delayed | PageKind::Postponed => delayed += page.len() - overdue,
+                PageKind::Retrying => retrying += page.len() - overdue,
             }
-            status.stuck_count += page.count_failing(self.stuck_after(), self.queue.now);
+            figures.stuck_count += page.count_failing(self.stuck_after(), self.queue.now);
         }
         for active in &backlogs {
             depth += active.backlog.len();
-            status.blocked += active.blocked;
+            figures.blocked += active.blocked;
         }
         let stuck = self.stuck_entries();
         let workable = Workable::of(self.queue, &backlogs, unclassified);
-        QueueStatus {
+        QueueFigures {
             depth: Some(depth),
+            in_flight: Some(in_flight),
+            delayed: Some(delayed),
+            retrying: Some(retrying),
             workable: Some(workable.count),
             limited_by: workable.limited_by,
-            stuck_count: status.stuck_count + stuck.len() as u64,
+            stuck_count: figures.stuck_count + stuck.len() as u64,
             stuck: lowest(stuck, |(since, entry)| (*since, entry.message.id))
                 .into_iter()
                 .map(|(since, entry)| self.stuck_message(entry, since))
                 .collect(),
-            ..status
+            ..figures
         }
     }
 
@@ -175,12 +191,12 @@ impl<'a> Report<'a> {
         )
     }
 
-    fn oldest_in_flight(&self) -> Option<InFlightMessage> {
+    fn oldest_in_flight(&self) -> Option<OldestInFlightMessage> {
         let open = self.active_entries();
         let open = open.filter_map(|entry| Some((entry.open_lease()?.began, entry)));
         let (began, entry) = open.min_by_key(|(began, entry)| (*began, entry.message.id))?;
         let (at, offset) = self.shown_position(&entry.message);
-        Some(InFlightMessage {
+        Some(OldestInFlightMessage {
             topic: at.topic,
             partition: at.partition,
             offset,
@@ -239,7 +255,7 @@ impl<'a> Report<'a> {
             reason: entry.reason.as_deref().map(str::to_owned),
             delivery_count: entry.delivery_count(),
             stuck_ms: self.millis_since(since),
-            is_in_flight: entry.open_lease().is_some(),
+            in_flight: entry.open_lease().is_some(),
         }
     }
 
@@ -341,7 +357,7 @@ impl<'a> Report<'a> {
         });
         let open_lease = entry.and_then(Entry::open_lease);
         BlockedKey {
-            key: key.map(String::from).unwrap_or_default(),
+            key: Some(key.map(String::from).unwrap_or_default()),
             blocked: active.blocked,
             topic: at.topic,
             partition: at.partition,
@@ -349,7 +365,7 @@ impl<'a> Report<'a> {
             delivery_count: entry.map_or(0, Entry::delivery_count),
             in_flight_ms: open_lease.map(|lease| self.millis_since(lease.began)),
             retry_in_ms: retry_at.map(|at| (at - self.queue.now).as_millis() as u64),
-            detail: entry
+            reason: entry
                 .and_then(|entry| entry.reason.as_deref())
                 .map(str::to_owned),
         }

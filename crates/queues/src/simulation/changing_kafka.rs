@@ -23,7 +23,7 @@ fn a_recreated_topic_delivers_each_new_record_once_and_counts_the_rest() {
         let delivered = numbers(&world.drain(secs(15)).await);
         let (old, new): (Vec<u32>, Vec<u32>) = delivered.into_iter().partition(|it| *it < 800);
         assert_eq!(new, Vec::from_iter(800..1_700));
-        let lost = world.status().await.lost as usize;
+        let lost = world.status().await.figures.lost as usize;
         assert_eq!(first.len() + old.len() + lost, 800);
     });
 }
@@ -53,12 +53,12 @@ fn a_missing_topic_is_reported_until_it_is_back() {
         let world = World::start(spec(QueueOrder::None), 1 << 20).await;
         world.broker.set_metadata(Metadata::Without(TOPIC));
         assert!(world.receive(secs(15)).await.is_none());
-        assert!(world.status().await.kafka_error.is_some());
+        assert!(world.status().await.figures.kafka_error.is_some());
 
         world.broker.set_metadata(Metadata::Complete);
         assert!(world.receive(secs(15)).await.is_none());
 
-        assert_eq!(world.status().await.kafka_error, None);
+        assert_eq!(world.status().await.figures.kafka_error, None);
     });
 }
 
@@ -76,7 +76,7 @@ fn later_reminders_do_not_come_in_place_of_those_whose_copies_are_lost() {
 
         assert_eq!(numbers(&world.drain(secs(5)).await), [0, 1, 2, 3, 4]);
         let status = world.status().await;
-        assert_eq!((status.delayed, status.lost), (5, 0));
+        assert_eq!((status.figures.delayed, status.figures.lost), (Some(5), 0));
     });
 }
 
@@ -194,7 +194,7 @@ fn records_that_kafka_deletes_before_they_are_read_are_counted() {
             }
             world.broker.delete_records(&partition(TOPIC, 0), 7);
             assert_eq!(world.receive(secs(1)).await.unwrap().offset.get(), 7);
-            assert_eq!(world.status().await.lost, 7);
+            assert_eq!(world.status().await.figures.lost, 7);
         });
     }
 }
@@ -212,7 +212,7 @@ fn records_that_compaction_removes_are_not_lost() {
 
             assert_eq!(numbers(&world.drain(secs(1)).await), [3, 4, 5]);
             let status = world.status().await;
-            assert_eq!((status.lost, status.compacted), (0, 3));
+            assert_eq!((status.figures.lost, status.figures.compacted), (0, 3));
         });
     }
 }
@@ -239,7 +239,10 @@ fn redriven_messages_of_a_removed_topic_are_hidden_until_it_comes_back() {
         world.produce(JOB);
         assert_eq!(numbers(&world.drain(secs(1)).await), [2]);
         let status = world.status().await;
-        assert_eq!((status.depth, status.blocked_keys), (Some(0), Vec::new()));
+        assert_eq!(
+            (status.figures.depth, status.figures.blocked_keys),
+            (Some(0), Vec::new())
+        );
 
         world.set_spec(both).await;
         assert_eq!(numbers(&world.drain(secs(1)).await), [0, 1]);
@@ -274,7 +277,7 @@ fn a_request_gets_an_error_while_the_log_cannot_be_written() {
         let received = world.queue().await.receive(request(1, secs(1))).await;
 
         assert!(matches!(received, Err(Error::Kafka(_))), "{received:?}");
-        assert!(world.status().await.kafka_error.is_some());
+        assert!(world.status().await.figures.kafka_error.is_some());
     });
 }
 

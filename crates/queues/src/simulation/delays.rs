@@ -26,7 +26,7 @@ fn reminders_outlive_their_records_and_need_less_memory_than_they_take() {
         world.crash().await;
         assert_eq!(world.cancel(7).await, Cancelled::Cancelled);
         assert_eq!(world.cancel(7).await, Cancelled::Ended);
-        assert_eq!(world.status().await.delayed, COUNT as u64 - 1);
+        assert_eq!(world.status().await.figures.delayed, Some(COUNT as u64 - 1));
         let mut left = BTreeSet::from_iter((0..COUNT).filter(|it| *it != 7));
         while !left.is_empty() {
             let messages = world.receive_many(100, secs(900)).await;
@@ -40,7 +40,10 @@ fn reminders_outlive_their_records_and_need_less_memory_than_they_take() {
         }
         sleep(secs(1)).await;
         assert_eq!(
-            (world.status().await.lost, world.broker.live_copies()),
+            (
+                world.status().await.figures.lost,
+                world.broker.live_copies()
+            ),
             (0, 0)
         );
     });
@@ -93,9 +96,15 @@ fn overdue_reminders_count_in_the_depth() {
 
         let status = world.queue().await.status();
 
-        assert!(status.depth.unwrap().abs_diff(9_000) <= 5, "{status:?}");
-        assert_eq!(status.depth.unwrap() + status.delayed, 12_000);
-        assert!(status.oldest_waiting_ms.unwrap().abs_diff(90_000) < 100);
+        assert!(
+            status.figures.depth.unwrap().abs_diff(9_000) <= 5,
+            "{status:?}"
+        );
+        assert_eq!(
+            status.figures.depth.unwrap() + status.figures.delayed.unwrap(),
+            12_000
+        );
+        assert!(status.figures.oldest_waiting_ms.unwrap().abs_diff(90_000) < 100);
     });
 }
 
@@ -140,7 +149,14 @@ fn a_queue_without_workers_keeps_reminders_and_counts_what_it_loses() {
         sleep(secs(15)).await;
 
         let status = world.queue().await.status();
-        assert_eq!((status.depth, status.delayed, status.lost), (Some(0), 1, 1));
+        assert_eq!(
+            (
+                status.figures.depth,
+                status.figures.delayed,
+                status.figures.lost
+            ),
+            (Some(0), Some(1), 1)
+        );
         assert_eq!(world.receive(secs(600)).await.unwrap().offset.get(), 1);
     });
 }
@@ -222,6 +238,6 @@ fn reminders_are_punctual_and_can_be_cancelled_after_kafka_has_lost_their_pages(
             world.ack(&message).await;
         }
         assert!(world.receive(secs(30)).await.is_none());
-        assert_eq!(world.status().await.lost, 0);
+        assert_eq!(world.status().await.figures.lost, 0);
     });
 }

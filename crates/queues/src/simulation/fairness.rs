@@ -42,9 +42,9 @@ fn other_keys_flow_behind_a_million_messages_of_a_stuck_key() {
 
         world.crash().await;
         let status = world.status().await;
-        let key = &status.blocked_keys[0];
-        assert_eq!((key.blocked, &*key.key), (1_000_000, "1"));
-        assert_eq!(key.detail.as_deref(), Some("broken"));
+        let key = &status.figures.blocked_keys[0];
+        assert_eq!((key.blocked, key.key.as_deref()), (1_000_000, Some("1")));
+        assert_eq!(key.reason.as_deref(), Some("broken"));
         assert!(key.retry_in_ms.is_some(), "{key:?}");
         world.cancel(stuck.offset.get()).await;
         for offset in 1..20 {
@@ -143,7 +143,7 @@ fn a_new_tenant_is_next_behind_the_backlog_of_another() {
             assert!(overtaken_by(&world, of_tenant(2)).await <= 1);
             assert!(overtaken_by(&world, JOB).await <= 1);
 
-            let largest = &world.status().await.tenants[0];
+            let largest = &world.status().await.figures.tenants[0];
             assert_eq!(largest.name.as_deref(), Some("1"));
             assert!(largest.waiting > 49_990, "{largest:?}");
         });
@@ -181,7 +181,7 @@ fn the_backlog_of_a_key_counts_for_the_tenant_of_its_next_message() {
             world.ack(&world.receive(secs(5)).await.unwrap()).await;
         }
 
-        let tenants = world.status().await.tenants;
+        let tenants = world.status().await.figures.tenants;
 
         let shown = tenants.iter().map(|it| (it.name.as_deref(), it.waiting));
         assert_eq!(Vec::from_iter(shown), [(Some("2"), 3)]);
@@ -257,13 +257,13 @@ fn a_queue_without_memory_to_read_ahead_says_so_and_delivers_everything() {
             });
         }
         world.scan().await;
-        assert!(world.status().await.is_read_ahead_limited);
+        assert!(world.status().await.figures.read_ahead_limited);
 
         assert_eq!(
             numbers(&world.drain(secs(1)).await),
             Vec::from_iter(0..3_000)
         );
-        assert!(!world.status().await.is_read_ahead_limited);
+        assert!(!world.status().await.figures.read_ahead_limited);
     });
 }
 
@@ -297,7 +297,7 @@ fn idle_queues_with_backlogs_leave_memory_for_a_busy_one() {
                 .is_ok()
         );
 
-        assert_eq!(world.status().await.delayed, 300);
+        assert_eq!(world.status().await.figures.delayed, Some(300));
 
         world.produce_many(500, JOB);
 

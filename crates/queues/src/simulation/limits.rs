@@ -197,7 +197,7 @@ fn a_limit_is_named_and_a_change_applies_to_a_waiting_worker() {
             let world = World::start(with_limit(kind, 1), SMALL_NODE).await;
             world.produce_many(2, JOB);
             world.scan().await;
-            assert!(world.status().await.limited_by.is_empty());
+            assert!(world.status().await.figures.limited_by.is_empty());
             assert_eq!(world.receive_many(2, secs(1)).await.len(), 1);
 
             let asked_at = Instant::now();
@@ -205,8 +205,8 @@ fn a_limit_is_named_and_a_change_applies_to_a_waiting_worker() {
             assert!(refused.unwrap().messages().is_empty());
             assert!(asked_at.elapsed() < ms(200), "{kind:?}");
             let status = world.status().await;
-            assert_eq!(status.limited_by, [kind].into());
-            assert_eq!(status.workable, Some(1));
+            assert_eq!(status.figures.limited_by, [kind].into());
+            assert_eq!(status.figures.workable, Some(1));
 
             let raise = async {
                 sleep(ms(100)).await;
@@ -214,7 +214,7 @@ fn a_limit_is_named_and_a_change_applies_to_a_waiting_worker() {
             };
             let (message, ()) = tokio::join!(world.receive(ms(200)), raise);
             assert_eq!(message.unwrap().delivery_count, 1);
-            assert!(world.status().await.limited_by.is_empty());
+            assert!(world.status().await.figures.limited_by.is_empty());
         });
     }
 }
@@ -228,7 +228,7 @@ fn blocked_delayed_and_paused_messages_are_not_workable() {
         }
         world.produce(delayed(secs(600)));
         world.scan().await;
-        assert_eq!(world.status().await.workable, Some(3));
+        assert_eq!(world.status().await.figures.workable, Some(3));
 
         let failed = world.receive(secs(1)).await.unwrap();
         let failure = Action::Fail {
@@ -237,7 +237,7 @@ fn blocked_delayed_and_paused_messages_are_not_workable() {
         };
         world.finish(&failed, &failure).await;
         world.receive(secs(1)).await.unwrap();
-        assert_eq!(world.status().await.workable, Some(2));
+        assert_eq!(world.status().await.figures.workable, Some(2));
 
         world
             .set_spec(QueueSpec {
@@ -245,7 +245,7 @@ fn blocked_delayed_and_paused_messages_are_not_workable() {
                 ..spec(QueueOrder::Key)
             })
             .await;
-        assert_eq!(world.status().await.workable, Some(1));
+        assert_eq!(world.status().await.figures.workable, Some(1));
     });
 }
 
@@ -323,7 +323,7 @@ fn backpressure_holds_back_only_retries_and_the_tenants_that_it_names() {
         assert_eq!(new_of(2), 10);
         assert_eq!(messages.len(), 1 + 10 + 4);
         assert_eq!(
-            world.queue().await.status().limited_by,
+            world.queue().await.status().figures.limited_by,
             [LimitKind::Push].into()
         );
         assert!(world.receive(ms(150)).await.is_none());
@@ -341,7 +341,7 @@ fn a_limited_worker_gets_no_error_although_the_backlog_fills_the_memory() {
         let received = world.queue().await.receive(request(1, secs(60))).await;
 
         assert!(received.unwrap().messages().is_empty());
-        assert!(world.status().await.is_read_ahead_limited);
+        assert!(world.status().await.figures.read_ahead_limited);
     });
 }
 
@@ -412,10 +412,10 @@ fn the_status_names_a_rate_between_the_requests_that_it_limits() {
                 let messages = world.receive_many(100, secs(1)).await;
                 world.finish_many(&messages, &Action::Acknowledge).await;
                 sleep(ms(300)).await;
-                assert_eq!(world.status().await.limited_by, [kind].into());
+                assert_eq!(world.status().await.figures.limited_by, [kind].into());
             }
             sleep(secs(2)).await;
-            assert!(world.status().await.limited_by.is_empty());
+            assert!(world.status().await.figures.limited_by.is_empty());
         });
     }
 }

@@ -61,7 +61,7 @@ fn reminders_in_pages_are_listed_run_and_cancelled_by_key() {
         let run = queue
             .intervene(&position(307).into(), &Intervention::RunNow)
             .await;
-        assert!(run.unwrap().is_applied);
+        assert!(run.unwrap().applied);
         world.produce(Job {
             delay: secs(100),
             ..keyed(7)
@@ -134,7 +134,7 @@ fn a_message_that_the_queue_has_no_memory_to_read_is_found_and_rejected() {
                 .intervene(&position(offset).into(), &reject)
                 .await
                 .unwrap()
-                .is_applied
+                .applied
         );
         sleep(secs(5)).await;
 
@@ -146,7 +146,7 @@ fn a_message_that_the_queue_has_no_memory_to_read_is_found_and_rejected() {
         let action = DeadLetterAction::Discard;
         let discarding = world.take_dead_letters(bulk(&filter), action);
         assert_eq!(discarding.await, Ok(1));
-        assert_eq!(world.status().await.depth, Some(10_000));
+        assert_eq!(world.status().await.figures.depth, Some(10_000));
     });
 }
 
@@ -165,7 +165,7 @@ fn a_reminder_that_was_not_scanned_is_not_run_before_the_earlier_messages_of_its
         let run_now = Intervention::RunNow;
         let result = queue.intervene(&position(offset).into(), &run_now).await;
 
-        assert!(!result.unwrap().is_applied);
+        assert!(!result.unwrap().applied);
     });
 }
 
@@ -240,7 +240,7 @@ fn the_import_of_a_tenant_is_cancelled_beyond_what_the_queue_has_read() {
             });
         }
         world.scan().await;
-        assert!(world.status().await.is_read_ahead_limited);
+        assert!(world.status().await.figures.read_ahead_limited);
         let held = world.receive_many(2, secs(1)).await;
         world.finish_many(&held, &Action::Extend(secs(600))).await;
         let in_flight = held
@@ -391,6 +391,6 @@ fn records_that_precede_a_queue_in_its_dead_letter_topic_are_not_its_losses() {
 
         world.broker.delete_records(&partition(DEAD_LETTERS, 0), 1);
 
-        assert_eq!(world.status().await.lost, 0);
+        assert_eq!(world.status().await.figures.lost, 0);
     });
 }

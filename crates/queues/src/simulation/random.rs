@@ -115,7 +115,7 @@ async fn intervene(run: Arc<Run>, number: u32, position: Position) {
     let intervention = fastrand::choice(&all).unwrap();
     run.model.lock().intervening(number, intervention);
     let result = queue.intervene(&position.into(), intervention).await;
-    if result.is_ok_and(|it| it.is_applied) {
+    if result.is_ok_and(|it| it.applied) {
         run.model.lock().intervened(number, intervention);
     }
 }
@@ -233,9 +233,14 @@ async fn wait_for_end(run: &Run) -> Result<(), String> {
         sleep(secs(1)).await;
         let status = run.world.queue().await.status();
         let dead_letters = run.world.broker.dead_letters();
-        result = run.model.lock().check_end(&dead_letters, status.lost);
-        let waiting = status.delayed + status.retrying + status.unwritten_dead_letters;
-        if result.is_ok() && (status.depth != Some(0) || waiting > 0) {
+        result = run
+            .model
+            .lock()
+            .check_end(&dead_letters, status.figures.lost);
+        let waiting = status.figures.delayed.unwrap()
+            + status.figures.retrying.unwrap()
+            + status.figures.unwritten_dead_letters;
+        if result.is_ok() && (status.figures.depth != Some(0) || waiting > 0) {
             result = Err(format!("the queue is not empty: {status:?}"));
         }
         if result.is_ok() {

@@ -386,17 +386,17 @@ impl Run {
     async fn check_counts(&self) {
         let status = self.world.status().await;
         let reported = [
-            status.depth.unwrap(),
-            status.delayed,
-            status.retrying,
-            status.dead_letters.unwrap(),
+            status.figures.depth.unwrap(),
+            status.figures.delayed.unwrap(),
+            status.figures.retrying.unwrap(),
+            status.figures.dead_letters.unwrap(),
         ];
         let expected =
             [Waiting, Delayed, Retrying, Dead].map(|state| self.in_state(state).len() as u64);
         assert_eq!(reported, expected);
-        assert_eq!(status.lost, self.lost);
+        assert_eq!(status.figures.lost, self.lost);
         assert_eq!(status.lost_ms.is_some(), self.lost > 0);
-        for stuck in status.stuck {
+        for stuck in status.figures.stuck {
             let position = Position {
                 at: partition(stuck.topic.as_str(), stuck.partition.get()),
                 offset: Offset::new(stuck.offset).unwrap(),

@@ -278,7 +278,7 @@ fn records_that_kafka_deletes_ahead_of_a_replay_are_counted_as_lost() {
         let replay = newest_replay(&world).await;
         assert_eq!(replay.state, ReplayState::Incomplete);
         assert_eq!(replay.deleted_offsets + delivered, 3_000);
-        assert_eq!(world.status().await.lost, replay.deleted_offsets);
+        assert_eq!(world.status().await.figures.lost, replay.deleted_offsets);
     });
 }
 

@@ -129,8 +129,8 @@ fn the_jobs_beside_one_that_kills_its_worker_finish_and_the_status_names_it() {
                 }
             }
             let status = world.status().await;
-            assert_eq!((status.finished_total, status.stuck_count), (7, 1));
-            let stuck = &status.stuck[0];
+            assert_eq!((status.finished_total, status.figures.stuck_count), (7, 1));
+            let stuck = &status.figures.stuck[0];
             assert_eq!(stuck.key.as_deref(), Some("7"));
             assert_eq!(stuck.worker.as_deref(), Some("worker-1"));
             assert!(
@@ -152,16 +152,13 @@ fn a_message_is_stuck_when_it_has_been_in_flight_for_long() {
         let message = world.receive(secs(1)).await.unwrap();
         world.finish(&message, &Action::Extend(secs(3_600))).await;
         sleep(secs(290)).await;
-        assert_eq!(world.status().await.stuck_count, 0);
+        assert_eq!(world.status().await.figures.stuck_count, 0);
 
         world.crash().await;
         sleep(secs(20)).await;
 
-        let stuck = &world.status().await.stuck[0];
-        assert_eq!(
-            (stuck.key.as_deref(), stuck.is_in_flight),
-            (Some("1"), true)
-        );
+        let stuck = &world.status().await.figures.stuck[0];
+        assert_eq!((stuck.key.as_deref(), stuck.in_flight), (Some("1"), true));
     });
 }
 
@@ -245,17 +242,21 @@ fn long_retries_leave_the_memory_and_keep_their_counts_and_their_keys() {
 fn operators_see_cancel_and_retry_the_retries_in_pages() {
     run(9, async {
         let world = with_paged_retries(default_spec(), &fail_for(HOUR)).await;
-        assert_eq!(world.status().await.stuck_count, 0);
+        assert_eq!(world.status().await.figures.stuck_count, 0);
         sleep(secs(301)).await;
         assert_eq!(world.cancel(100).await, Cancelled::Cancelled);
 
         let left = u64::from(MANY) - 1;
         let status = world.status().await;
         assert_eq!(
-            [status.retrying, status.stuck_count, status.delayed],
+            [
+                status.figures.retrying.unwrap(),
+                status.figures.stuck_count,
+                status.figures.delayed.unwrap()
+            ],
             [left, left, 0]
         );
-        assert_eq!(status.stuck[0].offset, 0);
+        assert_eq!(status.figures.stuck[0].offset, 0);
         let queue = world.queue().await;
         let page = PageRequest {
             limit: MANY as usize,
@@ -283,12 +284,15 @@ fn the_status_names_the_retries_in_pages() {
 
         let status = world.status().await;
         assert_eq!(
-            Vec::from_iter(status.stuck.iter().map(|stuck| stuck.offset)),
+            Vec::from_iter(status.figures.stuck.iter().map(|stuck| stuck.offset)),
             [10, 11, 12, 13, 14]
         );
-        assert_eq!(status.stuck[0].key.as_deref(), Some("10"));
-        assert_eq!(status.blocked_keys[0].offset, 100);
-        assert_eq!(status.blocked_keys[0].detail.as_deref(), Some("broken"));
+        assert_eq!(status.figures.stuck[0].key.as_deref(), Some("10"));
+        assert_eq!(status.figures.blocked_keys[0].offset, 100);
+        assert_eq!(
+            status.figures.blocked_keys[0].reason.as_deref(),
+            Some("broken")
+        );
     });
 }
 
@@ -344,7 +348,7 @@ fn a_lost_page_loses_only_the_messages_that_their_topic_no_longer_has() {
             let delivered = world.drain(secs(200)).await;
             assert_eq!(numbers(&delivered), Vec::from_iter(DELETED..MANY + 2));
             assert_in_key_order(&delivered);
-            assert_eq!(world.status().await.lost, u64::from(DELETED));
+            assert_eq!(world.status().await.figures.lost, u64::from(DELETED));
         });
     }
 }

@@ -88,7 +88,7 @@ fn a_tenant_whose_jobs_all_fail_stops_no_other_and_loses_nothing() {
         run(1, async {
             let world = fail_one_tenant(order, &action, 0..2_000, MEMORY).await;
             assert_eq!(
-                world.status().await.limited_by,
+                world.status().await.figures.limited_by,
                 [LimitKind::TenantMemory].into()
             );
             sleep(HOUR).await;
@@ -156,7 +156,10 @@ fn twenty_failing_tenants_with_blocked_keys_stop_no_other() {
         world.crash().await;
         sleep(secs(15)).await;
         let status = world.status().await;
-        assert_eq!(status.lost + status.retrying, 8_000);
+        assert_eq!(
+            status.figures.lost + status.figures.retrying.unwrap(),
+            8_000
+        );
     });
 }
 
@@ -241,7 +244,7 @@ fn the_scan_passes_the_backlog_of_a_tenant_whose_retries_keep_the_workers_busy()
         produce_for(&world, FAILING, JOBS, JOB);
         produce_for(&world, HEALTHY, 1, JOB);
         world.scan().await;
-        assert!(world.status().await.is_read_ahead_limited);
+        assert!(world.status().await.figures.read_ahead_limited);
         for _ in 0..100 {
             let messages = world.receive_many(10, secs(1)).await;
             if numbers(&messages).contains(&JOBS) {
@@ -347,7 +350,7 @@ async fn discard_one_of_two_kinds(count: usize, memory: u64) {
 
     world.crash().await;
     assert_others_are_served(&world).await;
-    assert_eq!(world.status().await.dead_letters, Some(half));
+    assert_eq!(world.status().await.figures.dead_letters, Some(half));
     assert_eq!(discard(&world, Some("even")).await, Ok(half));
     let queue = world.queue().await;
     let shared = queue.0.lock();
@@ -380,6 +383,6 @@ fn a_repair_that_has_used_its_memory_is_refused_and_stops_no_live_work() {
 
         assert_others_are_served(&world).await;
         discard(&world, None).await.unwrap();
-        assert_eq!(world.status().await.dead_letters, Some(0));
+        assert_eq!(world.status().await.figures.dead_letters, Some(0));
     });
 }

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 use serde_json::json;
-use sluice_api::responses::{DeadLetterPage, DeadLetterReasons, DiscardResult, RedriveResult};
 use sluice_types::QueueName;
+use sluice_wire::queues::{DeadLetterPage, DeadLetterReasons, DiscardResult, RedriveResult};
 
 use super::Queue;
 use super::selector::{ActionArgs, INCOMPLETE, Partial, Selector, next_page_hint};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::json;
-use sluice_api::responses::{AwaitedMessage, HandoverResult, MessageState};
 use sluice_monitor::counted;
 use sluice_types::{Offsets, QueueName};
+use sluice_wire::queues::{AwaitedMessage, HandoverResult, MessageState};
 use tokio::time::Instant;
 
 use super::Queue;
@@ -108,15 +108,12 @@ fn explain(result: &HandoverResult) -> String {
 }
 
 fn describe(message: &AwaitedMessage) -> String {
-    let position = format!(
-        "{}/{}/{}",
-        message.topic.0, message.partition.0, message.offset
-    );
+    let position = format!("{}/{}/{}", message.topic, message.partition, message.offset);
     let mut state = plain(message.state).replace('_', " ");
     if let Some(millis) = message.due_in_ms {
         state += &format!(", and due in {}", duration(millis));
     }
-    let advice = match message.state.0 {
+    let advice = match message.state {
         MessageState::Delayed | MessageState::Retrying => {
             "Wait for it, or run, reject or cancel it"
         }

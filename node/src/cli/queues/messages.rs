@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use sluice_api::responses::{ActionResult, CancelResult, FoundMessage, MessagePage};
 use sluice_types::QueueName;
+use sluice_wire::queues::{ActionResult, CancelResult, FoundMessage, MessagePage};
 
 use super::Queue;
 use super::selector::{ActionArgs, INCOMPLETE, Partial, Position, Selector, next_page_hint};

@@ -11,8 +11,8 @@ mod show;
 use reqwest::{Method, RequestBuilder};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sluice_api::responses::{QueueDescription, RetryResult};
 use sluice_types::{NodeName, QueueName};
+use sluice_wire::queues::{QueueDescription, RetryResult};
 
 use self::messages::MessageArgs;
 use super::admin_port::{AdminPort, Client, Failure};
@@ -162,9 +162,8 @@ async fn retry(queue: &Queue<'_>) -> Result<(), Failure> {
 
 /// Names the figures that count unfinished messages, for a question.
 async fn unfinished(queue: &Queue<'_>) -> Result<String, Failure> {
-    let described = queue.description().await?;
-    let [depth, retrying, delayed] =
-        [described.depth, described.retrying, described.delayed].map(plain);
+    let figures = queue.description().await?.figures;
+    let [depth, retrying, delayed] = [figures.depth, figures.retrying, figures.delayed].map(plain);
     Ok(format!(
         "depth: {depth}, retrying: {retrying}, delayed: {delayed}"
     ))

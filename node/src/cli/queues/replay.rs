@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_api::responses::{Replay, ReplayList, ReplayState};
 use sluice_types::QueueName;
+use sluice_wire::queues::{Replay, ReplayList, ReplayState};
 use tokio::time::sleep;
 
 use super::Queue;
@@ -162,7 +162,7 @@ fn positions(replay: &Replay) -> Option<String> {
 fn progress(replay: &Replay) -> String {
     let offsets = replay.offsets;
     // Stopping ends the remaining messages, so they can no longer be told from those that were replayed.
-    if matches!(replay.state.0, ReplayState::Stopping | ReplayState::Stopped) {
+    if matches!(replay.state, ReplayState::Stopping | ReplayState::Stopped) {
         return format!("up to {offsets}");
     }
     let done = offsets.saturating_sub(replay.remaining_offsets + replay.deleted_offsets);
@@ -172,7 +172,7 @@ fn progress(replay: &Replay) -> String {
 fn running(list: &ReplayList) -> Option<&Replay> {
     list.replays
         .iter()
-        .find(|replay| matches!(replay.state.0, ReplayState::Running | ReplayState::Stopping))
+        .find(|replay| matches!(replay.state, ReplayState::Running | ReplayState::Stopping))
 }
 
 fn replays_table(replays: &[Replay]) -> String {

@@ -2,9 +2,9 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_api::responses::QueueDescription;
 use sluice_http::error::Code;
 use sluice_types::{GroupId, QueueName, TopicName};
+use sluice_wire::queues::QueueSetup;
 
 use super::Queue;
 use super::selector::Position;
@@ -187,7 +187,7 @@ pub(super) async fn create(queue: &Queue<'_>, args: &CreateArgs) -> Result<(), F
 }
 
 pub(super) async fn change(queue: &Queue<'_>, args: &ChangeArgs) -> Result<(), Failure> {
-    let described = queue.description().await?;
+    let described = queue.description().await?.setup;
     let mut configuration = configuration_of(&described);
     args.settings.apply(&args.start, &mut configuration);
     if let Some(topics) = &args.topics {
@@ -209,7 +209,7 @@ pub(super) async fn change(queue: &Queue<'_>, args: &ChangeArgs) -> Result<(), F
 }
 
 /// Returns the body of a `PUT` that changes nothing.
-fn configuration_of(queue: &QueueDescription) -> Value {
+fn configuration_of(queue: &QueueSetup) -> Value {
     let push = queue.push.as_ref().map(|push| {
         json!({
             "url": push.url,

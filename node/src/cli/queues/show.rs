@@ -6,11 +6,11 @@ use humantime::format_duration;
 use reqwest::StatusCode;
 use serde::Serialize;
 use serde_json::json;
-use sluice_api::responses::{
-    Alert, AlertKind, BlockedKey, InspectedQueue, InspectedQueues, QueueDescription, StuckMessage,
-    Worker, WorkerList,
-};
+use sluice_api::responses::{Alert, AlertKind, Worker, WorkerList};
 use sluice_types::{QueueStart, StartPoint};
+use sluice_wire::queues::{
+    BlockedKey, InspectedQueue, InspectedQueues, QueueDescription, QueueSetup, StuckMessage,
+};
 
 use super::Queue;
 use crate::cli::admin_port::{Client, Failure};
@@ -21,37 +21,37 @@ pub(super) async fn list(client: &Client) -> Result<(), Failure> {
     let list: InspectedQueues = client.fetch(client.get(&["api", "queues"])).await?;
     let alerts = fetch_alerts(client, ("limit", "1000")).await?.alerts;
     let table = Table::of(&list.queues)
-        .text("QUEUE", |row| &row.description.queue)
-        .number("DEPTH", |row| row.description.depth)
+        .text("QUEUE", |row| &row.description.setup.queue)
+        .number("DEPTH", |row| row.description.figures.depth)
         .number("OLDEST WAITING", |row| {
-            row.description.oldest_waiting_ms.map(duration)
+            row.description.figures.oldest_waiting_ms.map(duration)
         })
-        .number("IN FLIGHT", |row| row.description.in_flight)
-        .number("RETRYING", |row| row.description.retrying)
-        .number("DELAYED", |row| row.description.delayed)
-        .number("DEAD LETTERS", |row| row.description.dead_letters)
+        .number("IN FLIGHT", |row| row.description.figures.in_flight)
+        .number("RETRYING", |row| row.description.figures.retrying)
+        .number("DELAYED", |row| row.description.figures.delayed)
+        .number("DEAD LETTERS", |row| row.description.figures.dead_letters)
         .number("FINISHED/S", |row| row.finished_per_second)
         .number("FAILED/S", |row| row.failed_per_second)
         .text("STATE", |row| state(&row.description, &alerts))
-        .text("NODE", |row| &row.description.node)
-        .text("TOPICS", |row| &row.description.topics);
+        .text("NODE", |row| &row.description.setup.node)
+        .text("TOPICS", |row| &row.description.setup.topics);
     client.print(&list, &table.render());
     Ok(())
 }
 
 fn state(queue: &QueueDescription, alerts: &[Alert]) -> String {
     let is_failing = alerts.iter().any(|alert| {
-        alert.kind == AlertKind::QueueFailing && alert.queue.as_ref() == Some(&queue.queue.0)
+        alert.kind == AlertKind::QueueFailing && alert.queue.as_ref() == Some(&queue.setup.queue.0)
     });
-    if queue.node.is_none() {
+    if queue.setup.node.is_none() {
         "unknown".to_owned()
-    } else if queue.kafka_error.is_some() || queue.dead_letter_error.is_some() {
+    } else if queue.figures.kafka_error.is_some() || queue.figures.dead_letter_error.is_some() {
         "error".to_owned()
-    } else if queue.paused {
+    } else if queue.setup.paused {
         "paused".to_owned()
     } else if is_failing {
         "failing".to_owned()
-    } else if let Some(push) = &queue.push {
+    } else if let Some(push) = &queue.setup.push {
         format!("push {}", plain(push.state))
     } else {
         "active".to_owned()
@@ -88,7 +88,7 @@ async fn inspect(queue: &Queue<'_>) -> Result<InspectedQueue, Failure> {
     let listed = list
         .queues
         .into_iter()
-        .find(|listed| listed.description.queue.0 == *queue.name);
+        .find(|listed| listed.description.setup.queue.0 == *queue.name);
     match (queue.description().await, listed) {
         (Ok(description), Some(listed)) => Ok(InspectedQueue {
             description,
@@ -142,22 +142,22 @@ impl Lines {
 
 fn render(shown: &ShownQueue) -> String {
     let queue = &shown.queue.description;
-    let name = &queue.queue.0;
+    let name = &queue.setup.queue.0;
     let state = state(queue, &shown.alerts);
-    let mut sections = match &queue.node {
+    let mut sections = match &queue.setup.node {
         Some(owner) => vec![
             format!("Queue {name}: {state}, on {owner}\n"),
             figures(&shown.queue) + &errors(queue),
         ],
         None => vec![format!("Queue {name}: its owner does not respond\n")],
     };
-    let tenants = Table::of(&queue.tenants)
+    let tenants = Table::of(&queue.figures.tenants)
         .text("TENANT", |tenant| &tenant.name)
         .number("WAITING", |tenant| tenant.waiting);
     sections.extend([
-        settings(queue),
-        stuck_messages(&queue.stuck),
-        blocked_keys(&queue.blocked_keys),
+        settings(&queue.setup),
+        stuck_messages(&queue.figures.stuck),
+        blocked_keys(&queue.figures.blocked_keys),
         tenants.render_unless_empty(),
         workers(&shown.workers),
     ]);
@@ -166,7 +166,7 @@ fn render(shown: &ShownQueue) -> String {
 }
 
 fn figures(inspected: &InspectedQueue) -> String {
-    let queue = &inspected.description;
+    let queue = &inspected.description.figures;
     let mut lines = Lines::default();
     lines.add("Depth", queue.depth);
     lines.add_some("Workable", queue.workable);
@@ -193,10 +193,13 @@ fn figures(inspected: &InspectedQueue) -> String {
 
 fn errors(queue: &QueueDescription) -> String {
     let mut lines = Lines::default();
-    lines.add_some("Stalled for", queue.stalled_ms.map(duration));
-    lines.add_some("Kafka error", queue.kafka_error.as_ref());
-    lines.add_some("Dead letter error", queue.dead_letter_error.as_ref());
-    if let Some(push) = &queue.push {
+    lines.add_some("Stalled for", queue.figures.stalled_ms.map(duration));
+    lines.add_some("Kafka error", queue.figures.kafka_error.as_ref());
+    lines.add_some(
+        "Dead letter error",
+        queue.figures.dead_letter_error.as_ref(),
+    );
+    if let Some(push) = &queue.setup.push {
         lines.add_some("Push error", push.error.as_ref());
         if let Some(limit) = &push.limit {
             lines.add("Push slowed after", &limit.reason);
@@ -209,7 +212,7 @@ fn errors(queue: &QueueDescription) -> String {
     lines.0
 }
 
-fn settings(queue: &QueueDescription) -> String {
+fn settings(queue: &QueueSetup) -> String {
     let [first, last] = [queue.backoff_ms, queue.max_backoff_ms]
         .map(|millis| format_duration(Duration::from_millis(millis.into())));
     let mut lines = Lines::default();
@@ -233,7 +236,7 @@ fn settings(queue: &QueueDescription) -> String {
     lines.0
 }
 
-fn start(queue: &QueueDescription) -> String {
+fn start(queue: &QueueSetup) -> String {
     let QueueStart::At { point, offsets } = &queue.start.0 else {
         return plain(&queue.start);
     };
@@ -247,7 +250,7 @@ fn start(queue: &QueueDescription) -> String {
 fn stuck_messages(messages: &[StuckMessage]) -> String {
     Table::of(messages)
         .text("STUCK MESSAGE", |row| {
-            format!("{}/{}/{}", row.topic.0, row.partition.0, row.offset)
+            format!("{}/{}/{}", row.topic, row.partition, row.offset)
         })
         .text("KEY", |row| &row.key)
         .number("STUCK FOR", |row| duration(row.stuck_ms))
@@ -262,7 +265,7 @@ fn blocked_keys(keys: &[BlockedKey]) -> String {
         .text("KEY", |row| &row.key)
         .number("BLOCKED", |row| row.blocked)
         .text("FIRST MESSAGE", |row| {
-            format!("{}/{}/{}", row.topic.0, row.partition.0, row.offset)
+            format!("{}/{}/{}", row.topic, row.partition, row.offset)
         })
         .number("IN FLIGHT FOR", |row| row.in_flight_ms.map(duration))
         .number("RETRY IN", |row| row.retry_in_ms.map(duration))

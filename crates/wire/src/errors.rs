@@ -8,18 +8,38 @@ use deserr::{
 };
 use serde_json::Value;
 
-use crate::error::{FieldError, Problem, invalid_fields};
-
 /// The most errors in one response. A body can have millions, and the text of an error can be a
 /// hundred times as long as what caused it.
-pub(super) const MAX_FIELD_ERRORS: usize = 100;
+pub const MAX_FIELD_ERRORS: usize = 100;
+
+/// One invalid field of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldError {
+    /// The field, as a path with dots within the body, or the name of a parameter or header.
+    pub field: String,
+    /// What is wrong with the field. The text continues a sentence that begins with the field.
+    pub message: String,
+}
+
+impl FieldError {
+    pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
+        let field = field.into();
+        let message = message.into();
+        Self { field, message }
+    }
+
+    /// Returns the errors of a field whose value is wrong as a whole.
+    pub fn of_value(message: impl Into<String>) -> Vec<Self> {
+        vec![Self::new("", message)]
+    }
+}
 
 /// The errors in the fields of a request.
 ///
 /// It is the error type of every `Deserr` in the API. The `try_from` function of a field's type
 /// returns either a message, or errors with paths within the field, such as `[2]` or `.orders`.
 #[derive(Debug, Default)]
-pub struct FieldErrors(pub(super) Vec<FieldError>);
+pub struct FieldErrors(pub Vec<FieldError>);
 
 impl FieldErrors {
     /// The message continues a sentence that begins with the field.
@@ -51,19 +71,21 @@ impl FieldErrors {
     /// last one says so.
     ///
     /// # Errors
-    /// 422 with the errors of all fields.
-    pub fn into_result<T>(mut self, value: Option<T>) -> Result<T, Problem> {
+    /// The errors of all fields.
+    pub fn into_result<T>(mut self, value: Option<T>) -> Result<T, Vec<FieldError>> {
         if let Some(last) = self.0.get_mut(MAX_FIELD_ERRORS) {
             last.field = "request".to_owned();
             last.message = format!("has more errors than the {MAX_FIELD_ERRORS} listed");
         }
         match value {
             Some(value) if self.0.is_empty() => Ok(value),
-            _ => Err(invalid_fields(self.0)),
+            _ => Err(self.0),
         }
     }
+}
 
-    pub(super) fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
+impl Extend<FieldError> for FieldErrors {
+    fn extend<I: IntoIterator<Item = FieldError>>(&mut self, errors: I) {
         for error in errors {
             self.add(error.field, error.message);
         }
@@ -152,7 +174,7 @@ fn display_value(value: &Value) -> String {
     }
 }
 
-pub(super) fn json_type(value: &Value) -> &'static str {
+pub fn json_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",

@@ -1,8 +1,7 @@
 //! Parses values by topic and partition, such as `{"orders":{"0":10}}` and `{"orders":[0,1]}`.
 
 use serde_json::Map;
-use sluice_http::error::FieldError;
-use sluice_types::PartitionMap;
+use sluice_types::{PartitionMap, Partitions, TopicPartition};
 
 use crate::prelude::*;
 
@@ -10,7 +9,7 @@ const MAX_PARTITIONS: usize = 10_000;
 
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(Value) = Self::parse -> Vec<FieldError>)]
-pub(crate) struct ByPartition<T>(pub(crate) PartitionMap<T>);
+pub struct ByPartition<T>(pub PartitionMap<T>);
 
 impl<T: Deserr<FieldErrors>> ByPartition<T> {
     fn parse(value: Value) -> Result<Self, Vec<FieldError>> {
@@ -36,7 +35,7 @@ impl<T: Deserr<FieldErrors>> ByPartition<T> {
 /// At least one partition.
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(Value) = Self::parse -> Vec<FieldError>)]
-pub(super) struct ListedPartitions(pub(super) Partitions);
+pub struct ListedPartitions(pub Partitions);
 
 impl ListedPartitions {
     fn parse(value: Value) -> Result<Self, Vec<FieldError>> {

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use super::selector::integer;
+use sluice_types::Timestamp;
+
 use crate::prelude::*;
 
 const EXPECTED: &str =
@@ -25,7 +26,7 @@ impl ApiTime {
 /// The first time of a range; `None` for `earliest`.
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-pub(super) struct FromTime(pub(super) Option<Timestamp>);
+pub struct FromTime(pub Option<Timestamp>);
 
 inline_schema!(FromTime = json!({"type": ["string", "integer"], "examples": ["earliest"]}));
 
@@ -38,22 +39,13 @@ impl FromTime {
 /// The first time after a range; `None` for `latest`.
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-pub(super) struct UntilTime(pub(super) Option<Timestamp>);
+pub struct UntilTime(pub Option<Timestamp>);
 
 inline_schema!(UntilTime = json!({"type": ["string", "integer"], "examples": ["latest"]}));
 
 impl UntilTime {
     fn parse(value: &Value) -> Result<Self, String> {
         parse_bound(value, "latest").map(Self)
-    }
-}
-
-/// Adds an error if the field `until` is not after the field `from`.
-pub(super) fn check_range<T: RequestType>(fields: &mut Fields<T>) {
-    let from = fields.value("from").and_then(parse_time);
-    let until = fields.value("until").and_then(parse_time);
-    if from.zip(until).is_some_and(|(from, until)| until <= from) {
-        fields.add_error("until", "must be after from");
     }
 }
 
@@ -65,7 +57,13 @@ fn parse_bound(value: &Value, unbounded: &str) -> Result<Option<Timestamp>, Stri
     time.ok_or_else(|| must_be(format!("{unbounded}, {EXPECTED}"), value))
 }
 
-fn parse_time(value: &Value) -> Option<Timestamp> {
+/// Reads a number, or its text in a query.
+pub fn integer(value: &Value) -> Option<i64> {
+    value.as_i64().or_else(|| value.as_str()?.parse().ok())
+}
+
+/// Reads a time in any of its forms; `None` if it is not valid.
+pub fn parse_time(value: &Value) -> Option<Timestamp> {
     match integer(value) {
         Some(millis) if millis < 0 || PROBABLY_SECONDS.contains(&millis) => None,
         Some(millis) => Some(Timestamp::from_millis(millis)),

@@ -1,0 +1,99 @@
+//! Defines how operators list, count, redrive and discard dead letters.
+
+use super::{RecordPosition, Searched};
+use crate::prelude::*;
+
+/// A page of dead letters.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
+pub struct DeadLetterPage {
+    pub dead_letters: Vec<ListedDeadLetter>,
+    /// Send it as `after` to continue; `null` if the search is complete.
+    #[schema(required)]
+    pub next: Option<String>,
+    pub searched: Searched,
+}
+
+/// A dead letter, with its position in the dead-letter topic.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct ListedDeadLetter {
+    pub partition: ApiPartition,
+    pub offset: ApiOffset,
+    /// When it was written, in milliseconds since 1970-01-01 UTC.
+    pub dead_at: i64,
+    /// The last reason that was given for the message, or else `cause`.
+    pub reason: String,
+    /// `rejected` or `max_deliveries`.
+    pub cause: String,
+    /// The key as text, shortened to 100 characters; `null` if it has none.
+    #[schema(required)]
+    pub key: Option<String>,
+    /// The key in Base64, if it is not text and has at most 1,024 bytes; otherwise `null`.
+    #[schema(required)]
+    pub key_base64: Option<String>,
+    /// The timestamp of the message's record, in milliseconds since 1970-01-01 UTC; -1 if it has none.
+    pub timestamp: i64,
+    pub delivery_count: u16,
+    /// The position of the message, which actions take.
+    pub origin: RecordPosition,
+}
+
+/// The number of dead letters with each reason.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
+pub struct DeadLetterReasons {
+    /// The most frequent first.
+    pub reasons: Vec<ReasonCount>,
+    /// How many dead letters have reasons beyond `limit`.
+    pub other: u64,
+    /// When the newest of all was written, in milliseconds since 1970-01-01 UTC; `null` if there is none.
+    #[schema(required)]
+    pub last_at: Option<i64>,
+    /// Send it as `after` to continue; `null` if the search is complete.
+    #[schema(required)]
+    pub next: Option<String>,
+    pub searched: Searched,
+}
+
+/// The dead letters with one kind of reason. Times are milliseconds since 1970-01-01 UTC.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReasonCount {
+    /// Their reason, with `*` for each word that has a digit, `/` or `@`. An HTTP status and the name of an
+    /// error type stay.
+    pub kind: String,
+    /// The reason of one of them.
+    pub reason: String,
+    pub count: u64,
+    /// When the oldest was written.
+    pub first_at: i64,
+    /// When the newest was written.
+    pub last_at: i64,
+}
+
+/// What a redrive has done, or would do.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"redriven": 12, "complete": true, "next": null}))]
+pub struct RedriveResult {
+    /// How many dead letters this request has given back to the queue.
+    pub redriven: u64,
+    /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
+    /// is `null`, some keys cannot be decoded, and only `key_base64` selects them.
+    pub complete: bool,
+    /// `null` at the end of the dead letters.
+    #[schema(required)]
+    pub next: Option<String>,
+}
+
+/// What a discard has done, or would do.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"discarded": 1, "complete": true, "next": null}))]
+pub struct DiscardResult {
+    /// How many dead letters this request has discarded.
+    pub discarded: u64,
+    /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
+    /// is `null`, some keys cannot be decoded, and only `key_base64` selects them.
+    pub complete: bool,
+    /// `null` at the end of the dead letters.
+    #[schema(required)]
+    pub next: Option<String>,
+}

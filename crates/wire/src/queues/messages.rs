@@ -1,0 +1,233 @@
+//! Defines how operators look messages up, and act on them.
+
+use std::fmt;
+
+use serde_json::value::RawValue;
+use strum::{IntoStaticStr, VariantArray};
+
+use crate::prelude::*;
+use crate::schema::parse_choice;
+
+/// The state of a message. `waiting`: for a worker; `blocked`: behind an earlier message with its key;
+/// `delayed`: its time has not come; `in_flight`: a worker has it; `retrying`: it has failed, and waits
+/// for its backoff; `dead`: it is an open dead letter; `acknowledged`: a worker has done it;
+/// `cancelled`; `discarded`; `lost`: Kafka has deleted its record or its dead letter too early; `ended`:
+/// it is not delivered, and the queue does not know whether it was done.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr, VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum MessageState {
+    Waiting,
+    Blocked,
+    Delayed,
+    InFlight,
+    Retrying,
+    Dead,
+    Acknowledged,
+    Cancelled,
+    Discarded,
+    Lost,
+    Ended,
+}
+
+impl MessageState {
+    /// Returns whether it is neither unfinished nor an open dead letter.
+    pub fn has_ended(self) -> bool {
+        matches!(
+            self,
+            Self::Acknowledged | Self::Cancelled | Self::Discarded | Self::Lost | Self::Ended
+        )
+    }
+}
+
+impl Deserr<FieldErrors> for MessageState {
+    fn deserialize_from_value<V: deserr::IntoValue>(
+        value: deserr::Value<V>,
+        at: deserr::ValuePointerRef,
+    ) -> Result<Self, FieldErrors> {
+        let words = Self::VARIANTS.iter().map(|state| (state.into(), *state));
+        parse_choice(value, at, &Vec::from_iter(words))
+    }
+}
+
+/// How much of Kafka's topics a request has read.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Searched {
+    /// The number of records.
+    pub records: u64,
+    /// The oldest timestamp among them, in milliseconds since 1970-01-01 UTC; `null` if there is none.
+    #[schema(required)]
+    pub back_to: Option<i64>,
+}
+
+impl Searched {
+    /// Adds what another request has read.
+    pub fn include(&mut self, other: &Self) {
+        self.records += other.records;
+        self.back_to = self.back_to.into_iter().chain(other.back_to).min();
+    }
+}
+
+/// The position of a record.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct RecordPosition {
+    pub topic: ApiTopicName,
+    pub partition: ApiPartition,
+    pub offset: ApiOffset,
+}
+
+/// Writes it as the command line takes it: `orders/0/17`.
+impl fmt::Display for RecordPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.topic.0, self.partition.0, self.offset.0)
+    }
+}
+
+/// A page of messages.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"messages": [{"topic": "orders", "partition": 0, "offset": 17, "state": "retrying", "key": "4711", "key_base64": null, "tenant": null, "record": null, "timestamp": 1769860800000i64, "delivery_count": 3, "worker": "billing-2", "reason": "card declined", "due_at": 1769860900000i64, "in_flight_ms": null, "replay": null, "dead_letter": null, "actions": ["run", "cancel", "reject"]}], "complete": true, "next": null, "searched": {"records": 6000, "back_to": 1769000000000i64}}))]
+pub struct MessagePage {
+    pub messages: Vec<FoundMessage>,
+    /// False if messages may be missing: there is a `next`, or some records cannot be read now.
+    pub complete: bool,
+    /// Send it as `after` to continue; `null` at the end of the search.
+    #[schema(required)]
+    pub next: Option<String>,
+    pub searched: Searched,
+}
+
+/// A message and its state. What is not known, or does not apply, is `null`.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct FoundMessage {
+    pub topic: ApiTopicName,
+    pub partition: ApiPartition,
+    pub offset: ApiOffset,
+    pub state: MessageState,
+    /// The key as text, shortened to 100 characters.
+    #[schema(required)]
+    pub key: Option<String>,
+    /// The key in Base64, if it is not text and has at most 1,024 bytes; otherwise `null`.
+    #[schema(required)]
+    pub key_base64: Option<String>,
+    /// The value of the `tenant_header`, shortened like the key.
+    #[schema(required)]
+    pub tenant: Option<String>,
+    /// The timestamp of the record, in milliseconds since 1970-01-01 UTC.
+    #[schema(required)]
+    pub timestamp: Option<i64>,
+    #[schema(required)]
+    pub delivery_count: Option<u16>,
+    /// The worker that has it, or had it last.
+    #[schema(required)]
+    pub worker: Option<String>,
+    /// The last `reason` that was given for it.
+    #[schema(required)]
+    pub reason: Option<String>,
+    /// When its delay or backoff ends, in milliseconds since 1970-01-01 UTC.
+    #[schema(required)]
+    pub due_at: Option<i64>,
+    /// For how many milliseconds it has been in flight.
+    #[schema(required)]
+    pub in_flight_ms: Option<u64>,
+    /// The id of the replay that delivers it.
+    #[schema(required)]
+    pub replay: Option<String>,
+    /// Its dead letter, if it is dead, or was redriven or discarded.
+    #[schema(required)]
+    pub dead_letter: Option<RecordPosition>,
+    /// What can be done with it: `run`, `cancel`, `take_back`, `reject`, `redrive` and `discard`.
+    pub actions: Vec<String>,
+    /// In a look-up by position, the record with its value and headers, in the format `auto`.
+    #[schema(required, value_type = Option<Record>)]
+    pub record: Option<Box<RawValue>>,
+}
+
+/// What an action on a message has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"applied": true, "state": "retrying"}))]
+pub struct ActionResult {
+    /// False if the action does not apply to a message in this state.
+    pub applied: bool,
+    /// The state before the request.
+    pub state: MessageState,
+}
+
+/// What a cancel has done, or would do.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"cancelled": 1, "in_flight": 0, "complete": true, "next": null}))]
+pub struct CancelResult {
+    /// Only for a position, and not in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub result: Option<Cancelled>,
+    /// How many messages this request has cancelled.
+    pub cancelled: u64,
+    /// How many it has left, because workers have them. These are retried if they fail.
+    pub in_flight: u64,
+    /// False if other selected messages may be left. Then send the request again: with `next` as `after`,
+    /// or later if `next` is `null`, because some records cannot be read now.
+    pub complete: bool,
+    /// `null` at the end of the search.
+    #[schema(required)]
+    pub next: Option<String>,
+}
+
+/// The result of a cancel. `cancelled`: the message is not delivered any more; `in_flight`: it is too
+/// late, because a worker has it; `dead`: it is a dead letter; `ended`: it had ended before, and a
+/// look-up may tell how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = CancelOutcome)]
+pub enum Cancelled {
+    Cancelled,
+    InFlight,
+    Dead,
+    Ended,
+}
+
+/// The result of a retry.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"retried": 12}))]
+pub struct RetryResult {
+    /// How many messages were waiting for their backoff.
+    #[schema(value_type = i64, minimum = 0)]
+    pub retried: u64,
+}
+
+/// The state of a handover to consumers.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"complete": true, "offsets": {"orders": {"0": 6000}}, "unfinished": 0, "unchecked": 0, "dead_letters": 0, "paused": false, "waiting_for": null}))]
+pub struct HandoverResult {
+    /// Whether the offsets are committed, and the queue is deleted.
+    pub complete: bool,
+    /// Where consumers continue; `null` unless `complete`.
+    #[schema(required)]
+    pub offsets: Option<ApiOffsets>,
+    /// How many messages must end first. There can be more as long as records are `unchecked`.
+    pub unfinished: u64,
+    /// Whether a pause keeps the workers from getting these messages.
+    pub paused: bool,
+    /// The one of them that is expected to take longest, or `null`.
+    #[schema(required)]
+    pub waiting_for: Option<AwaitedMessage>,
+    /// How many dead letters you must first redrive or discard, because a consumer would skip them.
+    pub dead_letters: u64,
+    /// How many records the queue has yet to search for delayed messages, which a consumer would run at once.
+    pub unchecked: u64,
+}
+
+/// A message for which a handover waits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AwaitedMessage {
+    #[schema(value_type = ApiTopicName)]
+    pub topic: TopicName,
+    #[schema(value_type = ApiPartition)]
+    pub partition: Partition,
+    pub offset: i64,
+    pub state: MessageState,
+    /// In how many milliseconds its delay or backoff ends, or `null`.
+    #[schema(required)]
+    pub due_in_ms: Option<u64>,
+}

@@ -1,0 +1,18 @@
+//! Defines the requests and responses of `/api/queues/…`. Where the engine of queues has the same view
+//! as the client, it uses these types too.
+
+mod dead_letters;
+mod description;
+mod figures;
+mod messages;
+mod push;
+mod replay;
+mod time;
+
+pub use dead_letters::*;
+pub use description::*;
+pub use figures::*;
+pub use messages::*;
+pub use push::*;
+pub use replay::*;
+pub use time::*;

@@ -1,0 +1,68 @@
+//! Defines the requests and responses of `/api/topics` and `/topics`.
+
+use std::collections::BTreeMap;
+
+use crate::prelude::*;
+
+/// A topic and its partitions.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"topic": "orders", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
+pub struct TopicDescription {
+    pub topic: ApiTopicName,
+    /// Kafka's settings `cleanup.policy`, `retention.bytes` and `retention.ms`. Absent if Kafka does
+    /// not show them, and for a new topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub configs: BTreeMap<String, String>,
+    /// All partitions, in their order.
+    pub partitions: Vec<PartitionDescription>,
+}
+
+/// A partition. Brokers are named by their ids.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct PartitionDescription {
+    pub partition: ApiPartition,
+    /// The offset of the oldest record; `null` while the partition has no leader.
+    #[schema(required)]
+    pub first_offset: Option<i64>,
+    /// The offset after the newest record, or the first one of an open transaction; `null` while
+    /// the partition has no leader.
+    #[schema(required)]
+    pub end_offset: Option<i64>,
+    /// The broker that leads the partition; `null` if there is none.
+    #[schema(required)]
+    pub leader: Option<i32>,
+    /// The brokers that have a copy.
+    pub replicas: Vec<i32>,
+    /// The brokers whose copies are up to date.
+    pub in_sync_replicas: Vec<i32>,
+    /// The transaction that begins at `end_offset`. Absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub open_transaction: Option<OpenTransaction>,
+}
+
+/// A transaction that is neither committed nor aborted.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct OpenTransaction {
+    /// How many records Kafka holds back until it ends, including those of other producers.
+    pub held_records: i64,
+    /// A text that names its producer, usually the transactional id. `null` if Kafka does not tell, or
+    /// if the principal lacks `admin = "read"`.
+    #[schema(required)]
+    pub producer: Option<String>,
+}
+
+/// A topic and its default consumer group.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"topic": "orders", "partitions": 3, "group_id": "sluice-consumer-api-group.orders"}))]
+pub struct ListedTopic {
+    /// The group of the calls of `POST /consume` that name none. `null` if the topic's name is too
+    /// long for that.
+    #[schema(required)]
+    pub group_id: Option<ApiGroupId>,
+    /// The number of partitions.
+    #[schema(minimum = 1)]
+    pub partitions: i32,
+    pub topic: ApiTopicName,
+}

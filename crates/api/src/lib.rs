@@ -24,7 +24,8 @@
 //! that stand the structs of its request and its response, which also yield its part of the OpenAPI
 //! document; then the rights that it needs (`Input`), and its handler. If only one node can
 //! serve it, the handler makes an `OwnerCall`, which `PEER_ROUTES` lists. A new field is one field
-//! in such a struct: see `crates/http/src/input/fields.rs`.
+//! in such a struct: see `crates/http/src/input/fields.rs`. The structs that the command line and the
+//! engine of queues share are in `sluice-wire` instead.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
 //! `APIS` and `PEER_ROUTES`.

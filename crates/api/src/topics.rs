@@ -6,7 +6,9 @@ use actix_web::http::StatusCode;
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
-use sluice_wire::topics::{OpenTransaction, PartitionDescription, TopicDescription};
+use sluice_wire::topics::{
+    CreateTopicRequest, OpenTransaction, PartitionDescription, TopicDescription,
+};
 
 use crate::prelude::*;
 use crate::topic_admin::topic_admin;
@@ -132,50 +134,25 @@ operation! {
     }
 }
 
-/// A topic to create.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topic": "refunds", "partitions": 3, "configs": {"retention.ms": "86400000"}}))]
-struct CreateTopicRequest {
-    topic: ApiTopicName,
-    /// The number of partitions: {min} to {max}. By default that of the brokers.
-    partitions: Option<Integer<1, 100_000>>,
-    /// The number of replicas of each partition: {min} to {max}. By default that of the brokers.
-    replication_factor: Option<Integer<1, 100>>,
-    /// Kafka's settings of the topic, by name.
-    configs: Option<TopicConfigs>,
-}
+struct Create(CreateTopicRequest);
 
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(serde_json::Value) = Self::parse -> String)]
-struct TopicConfigs(BTreeMap<String, String>);
-
-inline_schema!(
-    TopicConfigs = json!({"type": "object", "additionalProperties": {"type": "string"}})
-);
-
-impl TopicConfigs {
-    fn parse(value: serde_json::Value) -> Result<Self, String> {
-        let configs = serde_json::from_value(value).map(Self);
-        configs.map_err(|_| "must be an object whose values are strings".to_owned())
-    }
-}
-
-impl Input for CreateTopicRequest {
+impl Input for Create {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let body = request.read_required_json().await?;
-        Fields::from_body(body, request.query_errors()).parse()
+        Fields::from_body(body, request.query_errors())
+            .parse()
+            .map(Self)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
-            manage_topic: Some(&self.topic.0),
+            manage_topic: Some(&self.0.topic.0),
             ..RequiredRights::default()
         }
     }
 }
 
-async fn create(request: &RequestContext, input: CreateTopicRequest) -> Result<Reply, Problem> {
+async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply, Problem> {
     let topic = input.topic;
     let settings = TopicSettings {
         partitions: input.partitions.map(|it| it.count().cast_signed()),

@@ -74,14 +74,14 @@ pub use message::{
 pub use metrics::Metrics;
 pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
 pub use received::Received;
-pub use replay::{ReplayId, ReplayPreview, ReplaySelection, ReplayStatus, ReplayedPartition};
+pub use replay::{ReplayPreview, ReplaySelection, ReplayStatus, ReplayedPartition};
 pub use search::SearchCursor;
 pub use selector::{JobPosition, OffsetRange, SelectedKey, Selector};
 pub use shared::forbid_locks_on_this_thread;
 pub use sluice_wire::queues::{
     ActionResult, AwaitedMessage, BlockedKey, Cancelled, LimitKind, MessageState,
-    OldestInFlightMessage, QueueFigures, ReasonCount, ReplayState, Searched, StuckMessage,
-    TenantBacklog,
+    OldestInFlightMessage, QueueFigures, ReasonCount, ReplayId, ReplayState, Searched,
+    StuckMessage, TenantBacklog,
 };
 pub use state::TenantId;
 pub use status::QueueStatus;

@@ -190,7 +190,7 @@ pub enum Action {
 
 impl Action {
     /// The most characters of a reason.
-    pub const MAX_REASON_LENGTH: usize = 500;
+    pub const MAX_REASON_LENGTH: usize = sluice_wire::queues::MAX_REASON_LENGTH;
 }
 
 /// The result of an action on a message.

@@ -1,9 +1,6 @@
 //! Defines replays, and serves the requests about them.
 
-use std::fmt;
 use std::ops::{ControlFlow, Range};
-use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -16,46 +13,12 @@ use crate::engine::{Match, ReplayPlan};
 use crate::search::{BackwardScan, CATCH_UP_TIME, SearchBudget, SearchPart};
 use crate::shared::Inner;
 use crate::state::SourceId;
-use crate::{DeadLetter, Error, MessageState, Queue, ReplayState, SearchCursor, Selector};
+use crate::{
+    DeadLetter, Error, MessageState, Queue, ReplayId, ReplayState, SearchCursor, Selector,
+};
 
 /// What a request needs after it has read the dead letters.
 const START_TIME: Duration = Duration::from_secs(2);
-
-/// The name of a replay. It can be part of a URL path and of an HTTP header.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplayId(Arc<str>);
-
-impl ReplayId {
-    pub const MAX_LENGTH: usize = 64;
-
-    pub(crate) fn from_digest(digest: &[u8]) -> Self {
-        let digits = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
-        Self(String::from_iter(digits).into())
-    }
-}
-
-impl FromStr for ReplayId {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
-        let is_valid = text.len() <= Self::MAX_LENGTH
-            && text.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && text.chars().all(is_allowed);
-        is_valid.then(|| Self(text.into())).ok_or_else(|| {
-            format!(
-                "must have 1 to {} characters of A-Z a-z 0-9 . _ -, and begin with a letter or a digit",
-                Self::MAX_LENGTH
-            )
-        })
-    }
-}
-
-impl fmt::Display for ReplayId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// The records that a replay delivers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

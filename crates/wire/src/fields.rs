@@ -48,9 +48,9 @@ pub fn parse_integer(value: &Value, range: RangeInclusive<i64>) -> Result<i64, S
     number.ok_or_else(|| must_be(format!("an integer from {min} to {max}"), value))
 }
 
-#[derive(Clone, Copy, Deserr)]
+#[derive(Clone, Copy, Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-pub struct Integer<const MIN: i64, const MAX: i64>(i64);
+pub struct Integer<const MIN: i64, const MAX: i64>(pub i64);
 
 inline_schema!(Integer<const MIN: i64, const MAX: i64> = match MAX {
     i64::MAX => json!({"type": "integer", "format": "int64", "minimum": MIN}),
@@ -84,8 +84,13 @@ impl<const MIN: i64, const MAX: i64> Integer<MIN, MAX> {
     }
 }
 
+/// A body or a query that must be empty.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+pub struct NoFields {}
+
 /// A positive integer in a query.
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 pub struct Limit<const MAX: usize>(pub NonZeroUsize);
 
@@ -116,7 +121,7 @@ impl Deserr<FieldErrors> for Flag {
 }
 
 /// A string of 1 to `MAX` characters.
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(String) = Self::parse -> String)]
 pub struct Text<const MAX: usize>(pub String);
 
@@ -234,7 +239,7 @@ impl ApiGroupId {
 }
 
 /// The name of a topic: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.
-#[derive(Clone, Serialize, Deserialize, Deserr, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 #[schema(as = TopicName, value_type = String, example = "orders", min_length = 1, max_length = 249)]
 #[schema(pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$")]
@@ -259,7 +264,7 @@ impl ApiTopicName {
 pub struct ApiQueueName(pub QueueName);
 
 /// The number of a partition.
-#[derive(Serialize, Deserialize, Deserr, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 #[schema(as = Partition, value_type = i32, minimum = 0, maximum = 2147483647)]
 pub struct ApiPartition(pub Partition);
@@ -275,7 +280,7 @@ impl ApiPartition {
 }
 
 /// The number of a partition in a query.
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 pub struct PartitionInQuery(pub Partition);
 
@@ -288,7 +293,7 @@ impl PartitionInQuery {
 }
 
 /// An offset in a query.
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 pub struct OffsetInQuery(pub Offset);
 
@@ -298,7 +303,9 @@ inline_schema!(
 );
 
 impl OffsetInQuery {
-    fn parse(text: &str) -> Result<Self, String> {
+    /// # Errors
+    /// If the text is not an offset.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let value = text
             .parse::<i64>()
             .map_or_else(|_| json!(text), Value::from);
@@ -312,7 +319,7 @@ impl OffsetInQuery {
 pub struct PartitionString(pub Partition);
 
 /// An offset in a partition.
-#[derive(Serialize, Deserialize, Deserr, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 #[schema(as = Offset, value_type = i64, minimum = 0, maximum = 9223372036854775806i64)]
 pub struct ApiOffset(pub Offset);

@@ -66,3 +66,32 @@ pub struct ListedTopic {
     pub partitions: i32,
     pub topic: ApiTopicName,
 }
+
+/// A topic to create.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"topic": "refunds", "partitions": 3, "configs": {"retention.ms": "86400000"}}))]
+pub struct CreateTopicRequest {
+    pub topic: ApiTopicName,
+    /// The number of partitions: {min} to {max}. By default that of the brokers.
+    pub partitions: Option<Integer<1, 100_000>>,
+    /// The number of replicas of each partition: {min} to {max}. By default that of the brokers.
+    pub replication_factor: Option<Integer<1, 100>>,
+    /// Kafka's settings of the topic, by name.
+    pub configs: Option<TopicConfigs>,
+}
+
+#[derive(Serialize, Deserr)]
+#[deserr(error = FieldErrors, try_from(Value) = Self::parse -> String)]
+pub struct TopicConfigs(pub BTreeMap<String, String>);
+
+inline_schema!(
+    TopicConfigs = json!({"type": "object", "additionalProperties": {"type": "string"}})
+);
+
+impl TopicConfigs {
+    fn parse(value: Value) -> Result<Self, String> {
+        let configs = serde_json::from_value(value).map(Self);
+        configs.map_err(|_| "must be an object whose values are strings".to_owned())
+    }
+}

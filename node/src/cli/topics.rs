@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
 use sluice_types::TopicName;
-use sluice_wire::topics::{ListedTopic, TopicDescription};
+use sluice_wire::fields::{ApiTopicName, Integer};
+use sluice_wire::topics::{CreateTopicRequest, ListedTopic, TopicConfigs, TopicDescription};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::Table;
@@ -67,10 +67,12 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
             configs,
         } => {
             show_progress(format_args!("Creating {topic}"));
-            client.post(&["api", "topics"]).json(&json!({
-                "topic": topic, "partitions": partitions, "replication_factor": replication_factor,
-                "configs": BTreeMap::from_iter(configs.iter().cloned()),
-            }))
+            client.post(&["api", "topics"]).json(&CreateTopicRequest {
+                topic: ApiTopicName(topic.clone()),
+                partitions: partitions.map(|count| Integer(count.into())),
+                replication_factor: replication_factor.map(|count| Integer(count.into())),
+                configs: Some(TopicConfigs(BTreeMap::from_iter(configs.iter().cloned()))),
+            })
         }
     };
     let topic: TopicDescription = client.fetch(request).await?;

@@ -4,10 +4,9 @@ use sluice_cluster::operations::{Cancel, CancelSelected};
 use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
-use sluice_wire::queues::CancelResult;
+use sluice_wire::queues::{CancelRequest, CancelResult};
 
-use super::search::After;
-use super::selector::{check_scope, check_selector, for_audit, for_event, with_selector};
+use super::selector::{check_scope, check_selector, cursor, for_audit, for_event, take_selector};
 use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
@@ -28,23 +27,6 @@ operation! {
     }
 }
 
-with_selector! {
-    /// The messages to cancel: one by its position, or those that meet all conditions.
-    #[schema(example = json!({"key": "4711", "state": "delayed"}))]
-    struct CancelRequest<ApiPartition, ApiOffset> {
-        /// Only messages in this state: `waiting`, `delayed` or `retrying`.
-        state: Option<MessageState>,
-        /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
-        #[schema(default = false)]
-        all: bool,
-        /// Whether the request only counts the messages, by default `{default}`.
-        #[schema(default = false)]
-        dry_run: bool,
-        /// The `next` of the previous response.
-        after: Option<After>,
-    }
-}
-
 struct CancelInput {
     queue: RequestedQueue,
     bulk: BulkRequest,
@@ -56,10 +38,10 @@ impl Input for CancelInput {
         let body = request.read_required_json().await?;
         let mut fields = Fields::<CancelRequest>::from_body(body, request.query_errors());
         check_selector(&mut fields);
-        let mut body = fields.parse()?;
+        let body = fields.parse()?;
         let selector = Selector {
             state: body.state,
-            ..body.take_selector()
+            ..take_selector!(body)
         };
         check_scope(&selector, body.all)?;
         // Whether a record that was not scanned is blocked is not known.
@@ -77,7 +59,7 @@ impl Input for CancelInput {
         }
         let bulk = BulkRequest {
             selector,
-            after: body.after.map(|after| after.0),
+            after: cursor(body.after),
             is_preview: body.dry_run,
         };
         Ok(Self { queue, bulk })

@@ -5,25 +5,16 @@ use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
 use sluice_wire::queues::{
-    DeadLetterPage, DeadLetterReasons, DiscardResult, ListedDeadLetter, RedriveResult,
+    DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
+    ListedDeadLetter, RedriveResult,
 };
 
-use super::search::{After, page_request};
 use super::selector::{
-    check_scope, check_selector, for_audit, for_event, key_base64, with_selector,
+    check_scope, check_selector, cursor, for_audit, for_event, key_base64, page_request,
+    take_selector,
 };
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
-
-with_selector! {
-    struct DeadLetterQuery<PartitionInQuery, OffsetInQuery> {
-        /// The most entries in the response: {min} to {max}, by default {default}
-        #[schema(default = 50)]
-        limit: Limit<100>,
-        /// The `next` of the previous response
-        after: Option<After>,
-    }
-}
 
 struct Search {
     queue: RequestedQueue,
@@ -37,10 +28,10 @@ impl Input for Search {
         let (query, errors) = request.query();
         let mut fields = Fields::<DeadLetterQuery>::from_query(query, errors);
         check_selector(&mut fields);
-        let mut query = fields.parse()?;
+        let query = fields.parse()?;
         Ok(Self {
             queue,
-            selector: query.take_selector(),
+            selector: take_selector!(query),
             page: page_request(query.limit, query.after),
         })
     }
@@ -124,24 +115,6 @@ async fn count(request: &RequestContext, search: Search) -> Result<Reply, Proble
     })
 }
 
-with_selector! {
-    /// The dead letters to take: one by the position of its message, or those that meet all conditions.
-    #[schema(example = json!({"reason": "card declined"}))]
-    struct DeadLetterSelection<ApiPartition, ApiOffset> {
-        /// Leaves out those that became dead letters at this time or later, in milliseconds since
-        /// 1970-01-01 UTC, such as after a preview.
-        dead_before: Option<Integer<0, { i64::MAX }>>,
-        /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
-        #[schema(default = false)]
-        all: bool,
-        /// Whether the request only counts the messages, by default `{default}`.
-        #[schema(default = false)]
-        dry_run: bool,
-        /// The `next` of the previous response.
-        after: Option<After>,
-    }
-}
-
 struct Selected {
     queue: RequestedQueue,
     bulk: BulkRequest,
@@ -153,15 +126,15 @@ impl Input for Selected {
         let body = request.read_json().await?;
         let mut fields = Fields::<DeadLetterSelection>::from_body(body, request.query_errors());
         check_selector(&mut fields);
-        let mut body = fields.parse()?;
-        let mut selector = body.take_selector();
+        let body = fields.parse()?;
+        let mut selector = take_selector!(body);
         check_scope(&selector, body.all)?;
         selector.dead_before = body
             .dead_before
             .map(|time| Timestamp::from_millis(time.get()));
         let bulk = BulkRequest {
             selector,
-            after: body.after.map(|after| after.0),
+            after: cursor(body.after),
             is_preview: body.dry_run,
         };
         Ok(Self { queue, bulk })

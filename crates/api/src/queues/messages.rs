@@ -4,12 +4,14 @@ use serde_json::value::RawValue;
 use sluice_cluster::operations::{FindMessages, Intervene};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_monitor::EventKind;
-use sluice_queues::{Action, InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
-use sluice_wire::queues::{ActionResult, FoundMessage, MessagePage, RecordPosition};
+use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
+use sluice_wire::queues::{
+    ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
+    RejectAtRequest,
+};
 use tokio::time::timeout_at;
 
-use super::search::{After, page_request};
-use super::selector::{RecordTime, check_selector, job_position, key_base64, with_selector};
+use super::selector::{check_selector, job_position, key_base64, page_request, take_selector};
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue};
 use crate::prelude::*;
 
@@ -28,18 +30,6 @@ operation! {
         operation_id = "findQueueMessages",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         responses((status = 200, description = "A page of messages", body = MessagePage)),
-    }
-}
-
-with_selector! {
-    struct MessagesQuery<PartitionInQuery, OffsetInQuery> {
-        /// Only messages in this state, which cannot be `lost`
-        state: Option<MessageState>,
-        /// The most entries in the response: {min} to {max}, by default {default}
-        #[schema(default = 50)]
-        limit: Limit<100>,
-        /// The `next` of the previous response
-        after: Option<After>,
     }
 }
 
@@ -86,10 +76,10 @@ impl Input for Lookup {
         if fields.value("state") == Some(&json!("lost")) {
             fields.add_error("state", "cannot be lost, because a search cannot find deleted records: look up a position instead");
         }
-        let mut given = fields.parse()?;
+        let given = fields.parse()?;
         let selector = Selector {
             state: given.state,
-            ..given.take_selector()
+            ..take_selector!(given)
         };
         let page = page_request(given.limit, given.after);
         let command = FindMessages { selector, page };
@@ -149,21 +139,6 @@ async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem>
         next: page.next.map(|cursor| cursor.to_string()),
         searched: page.searched,
     })
-}
-
-/// The position at which a message was produced.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 17}))]
-struct MessagePosition {
-    /// Its topic.
-    topic: ApiTopicName,
-    /// Its partition.
-    partition: ApiPartition,
-    /// Its offset.
-    offset: ApiOffset,
-    /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
-    timestamp: Option<RecordTime>,
 }
 
 impl ManagerBody for MessagePosition {}
@@ -251,23 +226,6 @@ operation! {
         request_body = RejectAtRequest,
         responses((status = 200, description = "What the request has done", body = ActionResult)),
     }
-}
-
-/// The message to reject.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 17, "reason": "wrong address"}))]
-struct RejectAtRequest {
-    /// Its topic.
-    topic: ApiTopicName,
-    /// Its partition.
-    partition: ApiPartition,
-    /// Its offset.
-    offset: ApiOffset,
-    /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
-    timestamp: Option<RecordTime>,
-    /// The reason for the dead letter: {min} to {max} characters.
-    reason: Option<Text<{ Action::MAX_REASON_LENGTH }>>,
 }
 
 impl ManagerBody for RejectAtRequest {}

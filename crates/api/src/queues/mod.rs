@@ -38,7 +38,6 @@ pub(crate) mod push;
 mod receive;
 mod replay;
 mod retry;
-mod search;
 mod selector;
 mod start;
 #[cfg(test)]
@@ -50,7 +49,6 @@ use std::collections::BTreeSet;
 use sluice_cluster::ClockQuery;
 use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
-use sluice_http::input::NoFields;
 use sluice_monitor::EventKind;
 use sluice_types::QueueSpec;
 use tracing::Span;

@@ -1,6 +1,7 @@
 //! Moves a queue to another node.
 
 use sluice_cluster::queues::MoveError;
+use sluice_wire::queues::MoveQueueRequest;
 
 use super::queue_in_path;
 use crate::prelude::*;
@@ -23,15 +24,6 @@ operation! {
         request_body = MoveQueueRequest,
         responses((status = 204, description = "The node owns the queue")),
     }
-}
-
-/// The new owner of a queue.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"node": "sluice-0"}))]
-struct MoveQueueRequest {
-    /// The name of the node, as in `GET /api/cluster`.
-    node: Text<255>,
 }
 
 struct MoveInput {

@@ -5,10 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
 use sluice_monitor::EventKind;
 use sluice_queues::{ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
-use sluice_wire::queues::{RecordPosition, Replay, ReplayList, ReplayedPartition};
+use sluice_wire::queues::{RecordPosition, Replay, ReplayList, ReplayRequest, ReplayedPartition};
 
-use super::search::After;
-use super::selector::{check_scope, check_selector, for_audit, with_selector};
+use super::selector::{check_scope, check_selector, cursor, for_audit, take_selector};
 use super::{
     INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest, RequestedQueue,
 };
@@ -33,47 +32,6 @@ operation! {
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         request_body = ReplayRequest,
         responses((status = 200, description = "The replay", body = Replay)),
-    }
-}
-
-with_selector! {
-    /// The records to deliver again: one by its position, or those that meet all conditions.
-    #[schema(example = json!({"key": "4711", "dry_run": true}))]
-    struct ReplayRequest<ApiPartition, ApiOffset> {
-        /// Whether records with a delay that has ended are replayed too, by default `{default}`.
-        #[schema(default = false)]
-        include_delayed: bool,
-        /// Whether cancelled and discarded messages are replayed too, by default `{default}`.
-        #[schema(default = false)]
-        include_cancelled: bool,
-        /// The name of the replay, by default derived from the fields above. To replay the same records
-        /// once more, give a new one.
-        id: Option<ApiReplayId>,
-        /// Must be true if there is no `from`, position, key or tenant, by default `{default}`.
-        #[schema(default = false)]
-        all: bool,
-        /// Whether the request only counts the messages, by default `{default}`.
-        #[schema(default = false)]
-        dry_run: bool,
-        /// The `next` of the previous response.
-        after: Option<After>,
-    }
-}
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-struct ApiReplayId(ReplayId);
-
-inline_schema!(
-    ApiReplayId = json!({
-        "type": "string", "maxLength": ReplayId::MAX_LENGTH, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$",
-        "examples": ["incident-7"],
-    })
-);
-
-impl ApiReplayId {
-    fn parse(text: &str) -> Result<Self, String> {
-        parse_text(text).map(Self)
     }
 }
 
@@ -140,17 +98,17 @@ impl ManagerBody for ReplayRequest {
 
 async fn replay(
     request: &RequestContext,
-    ManagerRequest { queue, mut body }: ManagerRequest<ReplayRequest>,
+    ManagerRequest { queue, body }: ManagerRequest<ReplayRequest>,
 ) -> Result<Reply, Problem> {
     // A range of time is what a replay usually selects by.
     let is_all = body.all || body.from.is_some();
     let selection = ReplaySelection {
-        selector: body.take_selector(),
+        selector: take_selector!(body),
         includes_delayed: body.include_delayed,
         includes_cancelled: body.include_cancelled,
     };
     check_scope(&selection.selector, is_all)?;
-    let id = body.id.map(|id| id.0);
+    let id = body.id;
     request.note_selection(|| {
         let mut shown = for_audit(&selection.selector, body.dry_run);
         shown["replay"] = json!(id);
@@ -160,7 +118,7 @@ async fn replay(
         let command = PreviewReplay {
             id,
             selection,
-            after: body.after.map(|after| after.0),
+            after: cursor(body.after),
         };
         queue.at_owner(request, command).await?
     } else {
@@ -218,7 +176,7 @@ operation! {
         operation_id = "stopReplay",
         params(
             ("queue" = ApiQueueName, Path, description = "The queue"),
-            ("replay" = inline(ApiReplayId), Path, description = "The id of the replay"),
+            ("replay" = inline(ReplayId), Path, description = "The id of the replay"),
         ),
         responses((status = 200, description = "The replay", body = Replay)),
     }

@@ -2,8 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use sluice_queues::{JobPosition, Position, SelectedKey, Selector, ShownKey};
-use sluice_wire::queues::{RecordPosition, integer, parse_time};
+use sluice_queues::{
+    JobPosition, PageRequest, Position, SearchCursor, SelectedKey, Selector, ShownKey,
+};
+use sluice_wire::queues::{After, BinaryKey, Key, RecordPosition, RecordTime, integer, parse_time};
 
 use crate::prelude::*;
 
@@ -18,121 +20,52 @@ const CONDITION_FIELDS: [&str; 8] = [
     "kind",
     "state",
 ];
-const MAX_KEY_LENGTH: usize = 4_096;
 
-pub(super) type Key = Text<MAX_KEY_LENGTH>;
-pub(super) type Reason = Text<{ sluice_queues::Action::MAX_REASON_LENGTH }>;
-
-/// Declares a body or a query that has the fields of the selector before its own, because requests cannot
-/// be flattened. A query needs other types for the numbers.
-macro_rules! with_selector {
-    (
-        $(#[$($attribute:tt)*])*
-        struct $name:ident<$partition:ident, $offset:ident> { $($own_fields:tt)* }
-    ) => {
-        #[derive(Deserr, ToSchema)]
-        #[deserr(error = FieldErrors)]
-        $(#[$($attribute)*])*
-        struct $name {
-            /// The topic to which one message was produced. Needs `partition` and `offset`. Without
-            /// `until_offset`, it excludes the other conditions.
-            topic: Option<ApiTopicName>,
-            /// The partition of that message.
-            partition: Option<$partition>,
-            /// The offset of that message.
-            offset: Option<$offset>,
-            /// Selects all messages of that partition from `offset` up to this one, which is not included.
-            until_offset: Option<$offset>,
-            /// The timestamp of that message, in milliseconds since 1970-01-01 UTC. Actions need it if
-            /// another record has had the position, for example before the topic was created again.
-            timestamp: Option<super::selector::RecordTime>,
-            /// Only messages with this key, compared as in filters: a JSON string without its quotes, and
-            /// a key with a schema as its JSON.
-            key: Option<super::selector::Key>,
-            /// Only messages whose key has these bytes, in place of `key`.
-            key_base64: Option<super::selector::BinaryKey>,
-            /// Only messages with this value in the queue's `tenant_header`.
-            tenant: Option<super::selector::Key>,
-            /// Only messages whose record has this timestamp or a later one: `earliest`, a time such as
-            /// `2026-01-31T12:00:00Z`, or milliseconds since 1970-01-01 UTC. It is not the time at which
-            /// the message was processed.
-            from: Option<sluice_wire::queues::FromTime>,
-            /// Only messages whose record has an earlier timestamp: a time, or `latest`.
-            until: Option<sluice_wire::queues::UntilTime>,
-            /// Only messages whose last reason begins with this text. A replay refuses it.
-            reason: Option<super::selector::Reason>,
-            /// Only messages whose last reason has this `kind`, as `dead-letters/reasons` returns it. A
-            /// replay refuses it.
-            kind: Option<super::selector::Reason>,
-            $($own_fields)*
-        }
-
-        impl $name {
-            fn take_selector(&mut self) -> sluice_queues::Selector {
-                let mut job = None;
-                let mut range = None;
-                if let Some(topic) = self.topic.take()
-                    && let Some(partition) = self.partition.take()
-                    && let Some(offset) = self.offset.take()
-                {
-                    let first =
-                        super::selector::job_position(topic, partition.0, offset.0, self.timestamp);
-                    if let Some(until) = self.until_offset.take() {
-                        range = Some(sluice_queues::OffsetRange {
-                            first: first.position,
-                            until: until.0,
-                        });
-                    } else {
-                        job = Some(first);
-                    }
-                }
-                sluice_queues::Selector {
-                    job,
-                    range,
-                    key: super::selector::selected_key(self.key.take(), self.key_base64.take()),
-                    tenant: self.tenant.take().map(|tenant| tenant.0),
-                    from: self.from.take().and_then(|from| from.0),
-                    until: self.until.take().and_then(|until| until.0),
-                    reason: self.reason.take().map(|reason| reason.0),
-                    kind: self.kind.take().map(|kind| kind.0),
-                    state: None,
-                    dead_before: None,
-                }
+/// Takes the fields of the selector out of a request, each kind of which is a type of its own.
+macro_rules! take_selector {
+    ($request:ident) => {{
+        let mut job = None;
+        let mut range = None;
+        if let Some(topic) = $request.topic
+            && let Some(partition) = $request.partition
+            && let Some(offset) = $request.offset
+        {
+            let first =
+                super::selector::job_position(topic, partition.0, offset.0, $request.timestamp);
+            if let Some(until) = $request.until_offset {
+                range = Some(sluice_queues::OffsetRange {
+                    first: first.position,
+                    until: until.0,
+                });
+            } else {
+                job = Some(first);
             }
         }
-    };
+        sluice_queues::Selector {
+            job,
+            range,
+            key: super::selector::selected_key($request.key, $request.key_base64),
+            tenant: $request.tenant.map(|tenant| tenant.0),
+            from: $request.from.and_then(|from| from.0),
+            until: $request.until.and_then(|until| until.0),
+            reason: $request.reason.map(|reason| reason.0),
+            kind: $request.kind.map(|kind| kind.0),
+            state: None,
+            dead_before: None,
+        }
+    }};
 }
-pub(super) use with_selector;
+pub(super) use take_selector;
 
-/// The timestamp of a record, as a number or as the text of a query.
-#[derive(Clone, Copy, Deserr)]
-#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-pub(super) struct RecordTime(i64);
-
-inline_schema!(
-    RecordTime = json!({"type": ["integer", "string"], "examples": [1_769_860_800_000_i64]})
-);
-
-impl RecordTime {
-    fn parse(value: &Value) -> Result<Self, String> {
-        integer(value)
-            .map(Self)
-            .ok_or_else(|| must_be("milliseconds since 1970", value))
-    }
+/// Returns the place at which a request continues. [`check_selector`] has refused one that is not valid.
+pub(super) fn cursor(after: Option<After>) -> Option<SearchCursor> {
+    SearchCursor::parse(&after?.0)
 }
 
-/// The bytes of a key, in Base64 (RFC 4648).
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-pub(super) struct BinaryKey(Vec<u8>);
-
-inline_schema!(BinaryKey = json!({"type": "string", "minLength": 1, "maxLength": MAX_KEY_LENGTH}));
-
-impl BinaryKey {
-    fn parse(text: &str) -> Result<Self, String> {
-        check_length(text.len(), MAX_KEY_LENGTH)?;
-        let decoded = STANDARD.decode(text).map(Self);
-        decoded.map_err(|_| "must be base64 with padding".to_owned())
+pub(super) fn page_request(limit: Limit<100>, after: Option<After>) -> PageRequest {
+    PageRequest {
+        limit: limit.0.get(),
+        after: cursor(after),
     }
 }
 
@@ -164,9 +97,13 @@ fn has_position<T: RequestType>(fields: &Fields<T>) -> bool {
         || POSITION_FIELDS.iter().any(|name| fields.has(name))
 }
 
-/// Adds the errors that concern several fields of a selector.
+/// Adds the errors that the types of the fields cannot find.
 pub(super) fn check_selector<T: RequestType>(fields: &mut Fields<T>) {
     check_range(fields);
+    let after = fields.value("after").and_then(Value::as_str);
+    if after.is_some_and(|text| SearchCursor::parse(text).is_none()) {
+        fields.add_error("after", "must be the next of an earlier response");
+    }
     if fields.has("key") && fields.has("key_base64") {
         fields.add_error("key_base64", "cannot be used together with key");
     }

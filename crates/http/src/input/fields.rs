@@ -37,11 +37,6 @@ pub trait RequestType: Deserr<FieldErrors> + ToSchema + 'static {}
 
 impl<T: Deserr<FieldErrors> + ToSchema + 'static> RequestType for T {}
 
-/// A body or a query that must be empty.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-pub struct NoFields {}
-
 pub(crate) struct DeclaredField {
     pub(crate) name: String,
     /// `None` if the field is required.

@@ -198,7 +198,9 @@ pub(super) fn check_size(filter: &Filter) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Fields, NoFields};
+    use sluice_wire::fields::NoFields;
+
+    use super::super::Fields;
     use super::*;
 
     fn from_query(query: &str) -> Result<Filter, Vec<String>> {

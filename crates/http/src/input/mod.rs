@@ -13,6 +13,6 @@ pub mod record_stream;
 pub mod test_inputs;
 
 pub(crate) use fields::declared_fields;
-pub use fields::{Fields, NoFields, RequestType};
+pub use fields::{Fields, RequestType};
 pub use filter::{ApiFilter, FilterParameters};
 pub use sluice_wire::errors::{FieldErrors, must_be};

@@ -17,6 +17,7 @@ use sluice_cluster::ownership::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::Reservation;
 use sluice_types::{ConsumerId, Limit, TopicName};
+use sluice_wire::fields::NoFields;
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
@@ -25,7 +26,7 @@ use crate::api_types::parse_path_topic;
 use crate::error::{Code, Problem, invalid_field};
 use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use crate::input::decompress::BodyCodec;
-use crate::input::{FieldErrors, Fields, NoFields, json};
+use crate::input::{FieldErrors, Fields, json};
 use crate::overload::Gate;
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;

@@ -1,7 +1,18 @@
 //! Defines how operators list, count, redrive and discard dead letters.
 
-use super::{RecordPosition, Searched};
+use super::selector::with_selector;
+use super::{After, RecordPosition, Searched};
 use crate::prelude::*;
+
+with_selector! {
+    pub struct DeadLetterQuery<PartitionInQuery, OffsetInQuery> {
+        /// The most entries in the response: {min} to {max}, by default {default}
+        #[schema(default = 50)]
+        pub limit: Limit<100>,
+        /// The `next` of the previous response
+        pub after: Option<After>,
+    }
+}
 
 /// A page of dead letters.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -68,6 +79,24 @@ pub struct ReasonCount {
     pub first_at: i64,
     /// When the newest was written.
     pub last_at: i64,
+}
+
+with_selector! {
+    /// The dead letters to take: one by the position of its message, or those that meet all conditions.
+    #[schema(example = json!({"reason": "card declined"}))]
+    pub struct DeadLetterSelection<ApiPartition, ApiOffset> {
+        /// Leaves out those that became dead letters at this time or later, in milliseconds since
+        /// 1970-01-01 UTC, such as after a preview.
+        pub dead_before: Option<Integer<0, { i64::MAX }>>,
+        /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
+        #[schema(default = false)]
+        pub all: bool,
+        /// Whether the request only counts the messages, by default `{default}`.
+        #[schema(default = false)]
+        pub dry_run: bool,
+        /// The `next` of the previous response.
+        pub after: Option<After>,
+    }
 }
 
 /// What a redrive has done, or would do.

@@ -279,3 +279,12 @@ fn inspected_example() -> Value {
     queue["failed_per_second"] = json!(0.2);
     queue
 }
+
+/// The new owner of a queue.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"node": "sluice-0"}))]
+pub struct MoveQueueRequest {
+    /// The name of the node, as in `GET /api/cluster`.
+    pub node: Text<255>,
+}

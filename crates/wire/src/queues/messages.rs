@@ -1,10 +1,13 @@
 //! Defines how operators look messages up, and act on them.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde_json::value::RawValue;
-use strum::{IntoStaticStr, VariantArray};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
+use super::selector::with_selector;
+use super::{After, RecordTime};
 use crate::prelude::*;
 use crate::schema::parse_choice;
 
@@ -14,7 +17,17 @@ use crate::schema::parse_choice;
 /// `cancelled`; `discarded`; `lost`: Kafka has deleted its record or its dead letter too early; `ended`:
 /// it is not delivered, and the queue does not know whether it was done.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr, VariantArray,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    ToSchema,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -71,7 +84,7 @@ impl Searched {
 }
 
 /// The position of a record.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecordPosition {
     pub topic: ApiTopicName,
     pub partition: ApiPartition,
@@ -82,6 +95,35 @@ pub struct RecordPosition {
 impl fmt::Display for RecordPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.topic.0, self.partition.0, self.offset.0)
+    }
+}
+
+impl FromStr for RecordPosition {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parsed = || {
+            let (topic, numbers) = text.split_once('/')?;
+            let (partition, offset) = numbers.split_once('/')?;
+            Some(Self {
+                topic: ApiTopicName(topic.parse().ok()?),
+                partition: ApiPartition(Partition::new(partition.parse().ok()?).ok()?),
+                offset: ApiOffset(OffsetInQuery::parse(offset).ok()?.0),
+            })
+        };
+        parsed().ok_or("must be TOPIC/PARTITION/OFFSET, such as orders/0/17")
+    }
+}
+
+with_selector! {
+    pub struct MessagesQuery<PartitionInQuery, OffsetInQuery> {
+        /// Only messages in this state, which cannot be `lost`
+        pub state: Option<MessageState>,
+        /// The most entries in the response: {min} to {max}, by default {default}
+        #[schema(default = 50)]
+        pub limit: Limit<100>,
+        /// The `next` of the previous response
+        pub after: Option<After>,
     }
 }
 
@@ -144,6 +186,38 @@ pub struct FoundMessage {
     pub record: Option<Box<RawValue>>,
 }
 
+/// The position at which a message was produced.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 17}))]
+pub struct MessagePosition {
+    /// Its topic.
+    pub topic: ApiTopicName,
+    /// Its partition.
+    pub partition: ApiPartition,
+    /// Its offset.
+    pub offset: ApiOffset,
+    /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
+    pub timestamp: Option<RecordTime>,
+}
+
+/// The message to reject.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 17, "reason": "wrong address"}))]
+pub struct RejectAtRequest {
+    /// Its topic.
+    pub topic: ApiTopicName,
+    /// Its partition.
+    pub partition: ApiPartition,
+    /// Its offset.
+    pub offset: ApiOffset,
+    /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
+    pub timestamp: Option<RecordTime>,
+    /// The reason for the dead letter: {min} to {max} characters.
+    pub reason: Option<Text<{ super::MAX_REASON_LENGTH }>>,
+}
+
 /// What an action on a message has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"applied": true, "state": "retrying"}))]
@@ -152,6 +226,23 @@ pub struct ActionResult {
     pub applied: bool,
     /// The state before the request.
     pub state: MessageState,
+}
+
+with_selector! {
+    /// The messages to cancel: one by its position, or those that meet all conditions.
+    #[schema(example = json!({"key": "4711", "state": "delayed"}))]
+    pub struct CancelRequest<ApiPartition, ApiOffset> {
+        /// Only messages in this state: `waiting`, `delayed` or `retrying`.
+        pub state: Option<MessageState>,
+        /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
+        #[schema(default = false)]
+        pub all: bool,
+        /// Whether the request only counts the messages, by default `{default}`.
+        #[schema(default = false)]
+        pub dry_run: bool,
+        /// The `next` of the previous response.
+        pub after: Option<After>,
+    }
 }
 
 /// What a cancel has done, or would do.

@@ -7,6 +7,7 @@ mod figures;
 mod messages;
 mod push;
 mod replay;
+mod selector;
 mod time;
 
 pub use dead_letters::*;
@@ -15,4 +16,5 @@ pub use figures::*;
 pub use messages::*;
 pub use push::*;
 pub use replay::*;
+pub use selector::*;
 pub use time::*;

@@ -1,7 +1,81 @@
 //! Defines how operators start and follow replays.
 
-use super::RecordPosition;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use super::selector::with_selector;
+use super::{After, RecordPosition};
 use crate::prelude::*;
+
+with_selector! {
+    /// The records to deliver again: one by its position, or those that meet all conditions.
+    #[schema(example = json!({"key": "4711", "dry_run": true}))]
+    pub struct ReplayRequest<ApiPartition, ApiOffset> {
+        /// Whether records with a delay that has ended are replayed too, by default `{default}`.
+        #[schema(default = false)]
+        pub include_delayed: bool,
+        /// Whether cancelled and discarded messages are replayed too, by default `{default}`.
+        #[schema(default = false)]
+        pub include_cancelled: bool,
+        /// The name of the replay, by default derived from the fields above. To replay the same records
+        /// once more, give a new one.
+        pub id: Option<ReplayId>,
+        /// Must be true if there is no `from`, position, key or tenant, by default `{default}`.
+        #[schema(default = false)]
+        pub all: bool,
+        /// Whether the request only counts the messages, by default `{default}`.
+        #[schema(default = false)]
+        pub dry_run: bool,
+        /// The `next` of the previous response.
+        pub after: Option<After>,
+    }
+}
+
+/// The name of a replay. It can be part of a URL path and of an HTTP header.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::from_str -> String)]
+pub struct ReplayId(Arc<str>);
+
+impl ReplayId {
+    pub const MAX_LENGTH: usize = 64;
+
+    /// Returns the default name of a replay, from the digest of its selection.
+    pub fn from_digest(digest: &[u8]) -> Self {
+        let digits = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
+        Self(String::from_iter(digits).into())
+    }
+}
+
+impl FromStr for ReplayId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+        let is_valid = text.len() <= Self::MAX_LENGTH
+            && text.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && text.chars().all(is_allowed);
+        is_valid.then(|| Self(text.into())).ok_or_else(|| {
+            format!(
+                "must have 1 to {} characters of A-Z a-z 0-9 . _ -, and begin with a letter or a digit",
+                Self::MAX_LENGTH
+            )
+        })
+    }
+}
+
+impl fmt::Display for ReplayId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+inline_schema!(
+    ReplayId = json!({
+        "type": "string", "maxLength": ReplayId::MAX_LENGTH, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$",
+        "examples": ["incident-7"],
+    })
+);
 
 /// The state of a replay. `preview`: it has not started; `running`: it has unfinished messages;
 /// `stopping`: it was stopped, but workers still hold some; `stopped`; `incomplete`: it has ended,

@@ -24,28 +24,48 @@ impl ApiTime {
 }
 
 /// The first time of a range; `None` for `earliest`.
-#[derive(Deserr)]
+#[derive(Clone, Copy, Debug, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub struct FromTime(pub Option<Timestamp>);
 
 inline_schema!(FromTime = json!({"type": ["string", "integer"], "examples": ["earliest"]}));
 
 impl FromTime {
-    fn parse(value: &Value) -> Result<Self, String> {
+    /// # Errors
+    /// If the value is neither a time nor `earliest`.
+    pub fn parse(value: &Value) -> Result<Self, String> {
         parse_bound(value, "earliest").map(Self)
     }
 }
 
+impl Serialize for FromTime {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0
+            .map_or(json!("earliest"), |time| json!(time))
+            .serialize(serializer)
+    }
+}
+
 /// The first time after a range; `None` for `latest`.
-#[derive(Deserr)]
+#[derive(Clone, Copy, Debug, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub struct UntilTime(pub Option<Timestamp>);
 
 inline_schema!(UntilTime = json!({"type": ["string", "integer"], "examples": ["latest"]}));
 
 impl UntilTime {
-    fn parse(value: &Value) -> Result<Self, String> {
+    /// # Errors
+    /// If the value is neither a time nor `latest`.
+    pub fn parse(value: &Value) -> Result<Self, String> {
         parse_bound(value, "latest").map(Self)
+    }
+}
+
+impl Serialize for UntilTime {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0
+            .map_or(json!("latest"), |time| json!(time))
+            .serialize(serializer)
     }
 }
 

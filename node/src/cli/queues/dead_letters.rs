@@ -5,10 +5,16 @@ use std::cmp::Reverse;
 use serde::Serialize;
 use serde_json::json;
 use sluice_types::QueueName;
-use sluice_wire::queues::{DeadLetterPage, DeadLetterReasons, DiscardResult, RedriveResult};
+use sluice_wire::fields::Integer;
+use sluice_wire::queues::{
+    DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
+    RedriveResult,
+};
 
 use super::Queue;
-use super::selector::{ActionArgs, INCOMPLETE, Partial, Selector, next_page_hint};
+use super::selector::{
+    ActionArgs, INCOMPLETE, Page, Partial, Selector, Step, next_page_hint, selecting,
+};
 use crate::cli::admin_port::Failure;
 use crate::cli::exit_status::EXIT_REFUSED;
 use crate::cli::table::{Table, utc_time};
@@ -99,12 +105,29 @@ impl Partial for DiscardResult {
     }
 }
 
+fn query(selector: &Selector, page: Page) -> DeadLetterQuery {
+    selecting!(selector, DeadLetterQuery<PartitionInQuery, OffsetInQuery> {
+        limit: page.limit,
+        after: page.after,
+    })
+}
+
+fn selection(args: &ActionArgs, dead_before: Option<i64>, step: Step) -> DeadLetterSelection {
+    selecting!(args.selector, DeadLetterSelection<ApiPartition, ApiOffset> {
+        dead_before: dead_before.map(Integer),
+        all: args.all,
+        dry_run: step.dry_run,
+        after: step.after,
+    })
+}
+
 async fn count_reasons(
     queue: &Queue<'_>,
     selector: &Selector,
 ) -> Result<DeadLetterReasons, Failure> {
+    let query = |page| query(selector, page);
     queue
-        .search(&["dead-letters", "reasons"], json!(selector), u64::MAX)
+        .search(&["dead-letters", "reasons"], query, None, u64::MAX)
         .await
 }
 
@@ -122,10 +145,14 @@ fn describe_reasons(counts: &DeadLetterReasons) -> String {
 }
 
 pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failure> {
-    let mut query = json!(args.selector);
-    query["after"] = json!(args.after);
+    let query = |page| query(&args.selector, page);
     let page: DeadLetterPage = queue
-        .search(&["dead-letters"], query, args.limit.into())
+        .search(
+            &["dead-letters"],
+            query,
+            args.after.as_deref(),
+            args.limit.into(),
+        )
         .await?;
     let table = Table::of(&page.dead_letters)
         .text("POSITION", |row| row.origin.to_string())
@@ -150,24 +177,24 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
 
 pub(super) async fn redrive(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
     let question = format!("Deliver dead letters of {} again", queue.name);
-    let result: RedriveResult = args
-        .carry_out(queue, "redrive", args.body(), &question)
-        .await?;
+    let body = |step| selection(args, None, step);
+    let result: RedriveResult = args.carry_out(queue, "redrive", body, &question).await?;
     report(queue, args, &result, "redriven")?;
     check_complete(result.complete)
 }
 
 pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
-    let mut body = args.body();
+    let mut dead_before = None;
     if !args.selector.is_one_position() && !args.yes && !args.dry_run {
         // Those that arrive during the question are not in its number.
         let counts = count_reasons(queue, &args.selector).await?;
-        body["dead_before"] = json!(counts.last_at.map(|last| last + 1));
+        dead_before = counts.last_at.map(|last| last + 1);
     }
     let question = format!(
         "Discard dead letters of {}, so that they can no longer be redriven",
         queue.name
     );
+    let body = |step| selection(args, dead_before, step);
     let result: DiscardResult = args.carry_out(queue, "discard", body, &question).await?;
     report(queue, args, &result, "discarded")?;
     check_complete(result.complete)

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::json;
 use sluice_monitor::counted;
 use sluice_types::{Offsets, QueueName};
+use sluice_wire::fields::NoFields;
 use sluice_wire::queues::{AwaitedMessage, HandoverResult, MessageState};
 use tokio::time::Instant;
 
@@ -53,7 +53,7 @@ async fn repeat_while_progressing(
     let mut left_before = None;
     let mut changed_at = Instant::now();
     loop {
-        let result: HandoverResult = queue.act(&["hand-over"], &json!({})).await?;
+        let result: HandoverResult = queue.act(&["hand-over"], &NoFields {}).await?;
         let left = result.unfinished + result.unchecked;
         if left_before.is_some_and(|before| left < before) {
             changed_at = Instant::now();

@@ -1,13 +1,19 @@
 //! Finds the messages of a queue, and acts on them.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
-use serde_json::{Value, json};
 use sluice_types::QueueName;
-use sluice_wire::queues::{ActionResult, CancelResult, FoundMessage, MessagePage};
+use sluice_wire::fields::Text;
+use sluice_wire::queues::{
+    ActionResult, CancelRequest, CancelResult, FoundMessage, MessagePage, MessagePosition,
+    MessageState, MessagesQuery, RecordPosition, RecordTime, RejectAtRequest,
+};
 
 use super::Queue;
-use super::selector::{ActionArgs, INCOMPLETE, Partial, Position, Selector, next_page_hint};
-use crate::cli::admin_port::{Failure, parameters};
+use super::selector::{
+    ActionArgs, INCOMPLETE, Page, Partial, Selector, Step, next_page_hint, selecting,
+};
+use crate::cli::admin_port::Failure;
 use crate::cli::exit_status::EXIT_REFUSED;
 use crate::cli::table::{Table, duration, plain, utc_time};
 
@@ -24,14 +30,18 @@ const STATES: [&str; 10] = [
     "ended",
 ];
 
+fn state_among(words: &[&'static str]) -> impl TypedValueParser<Value = MessageState> + use<> {
+    PossibleValuesParser::new(words.iter().copied()).try_map(|word| word.parse::<MessageState>())
+}
+
 #[derive(Debug, clap::Args)]
 pub(super) struct SearchArgs {
     pub(super) queue: QueueName,
     #[command(flatten)]
     selector: Selector,
     /// Only messages in this state
-    #[arg(long, value_parser = STATES)]
-    state: Option<String>,
+    #[arg(long, value_parser = state_among(&STATES))]
+    state: Option<MessageState>,
     /// The most messages
     #[arg(long, value_name = "NUMBER", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
@@ -44,18 +54,20 @@ pub(super) struct SearchArgs {
 pub(super) struct MessageArgs {
     pub(super) queue: QueueName,
     /// TOPIC/PARTITION/OFFSET, such as orders/0/17
-    #[arg(value_parser = Position::parse)]
-    position: Position,
+    position: RecordPosition,
     /// The timestamp of its record, if several have had that position
     #[arg(long, value_name = "MILLISECONDS")]
     timestamp: Option<i64>,
 }
 
 impl MessageArgs {
-    fn body(&self) -> Value {
-        let mut body = json!(self.position);
-        body["timestamp"] = json!(self.timestamp);
-        body
+    fn body(&self) -> MessagePosition {
+        MessagePosition {
+            topic: self.position.topic.clone(),
+            partition: self.position.partition,
+            offset: self.position.offset,
+            timestamp: self.timestamp.map(RecordTime),
+        }
     }
 }
 
@@ -73,8 +85,8 @@ pub(super) struct CancelArgs {
     #[command(flatten)]
     pub(super) action: ActionArgs,
     /// Only messages in this state
-    #[arg(long, value_parser = ["waiting", "delayed", "retrying"])]
-    state: Option<String>,
+    #[arg(long, value_parser = state_among(&["waiting", "delayed", "retrying"]))]
+    state: Option<MessageState>,
 }
 
 impl Partial for MessagePage {
@@ -108,11 +120,20 @@ impl Partial for CancelResult {
 }
 
 pub(super) async fn search(queue: &Queue<'_>, args: &SearchArgs) -> Result<(), Failure> {
-    let mut query = json!(args.selector);
-    query["state"] = json!(args.state);
-    query["after"] = json!(args.after);
+    let query = |page: Page| {
+        selecting!(args.selector, MessagesQuery<PartitionInQuery, OffsetInQuery> {
+            state: args.state,
+            limit: page.limit,
+            after: page.after,
+        })
+    };
     let page: MessagePage = queue
-        .search(&["messages"], query, args.limit.into())
+        .search(
+            &["messages"],
+            query,
+            args.after.as_deref(),
+            args.limit.into(),
+        )
         .await?;
     let mut text = if page.messages.is_empty() {
         "No message was found.\n".to_owned()
@@ -180,13 +201,24 @@ pub(super) async fn take_back(queue: &Queue<'_>, args: &MessageArgs) -> Result<(
 }
 
 pub(super) async fn reject(queue: &Queue<'_>, args: &RejectArgs) -> Result<(), Failure> {
-    let mut body = args.message.body();
-    body["reason"] = json!(args.reason);
+    let message = args.message.body();
+    let body = RejectAtRequest {
+        topic: message.topic,
+        partition: message.partition,
+        offset: message.offset,
+        timestamp: message.timestamp,
+        reason: args.reason.clone().map(Text),
+    };
     act(queue, "reject", body, "The message is a dead letter.\n").await
 }
 
-async fn act(queue: &Queue<'_>, action: &str, body: Value, done: &str) -> Result<(), Failure> {
-    let result: ActionResult = queue.act(&["messages", action], &parameters(body)).await?;
+async fn act(
+    queue: &Queue<'_>,
+    action: &str,
+    body: impl Serialize,
+    done: &str,
+) -> Result<(), Failure> {
+    let result: ActionResult = queue.act(&["messages", action], &body).await?;
     if !result.applied {
         queue.client.print(&result, "");
         return Err(wrong_state(result.state));
@@ -202,8 +234,14 @@ fn wrong_state(state: impl Serialize) -> Failure {
 }
 
 pub(super) async fn cancel(queue: &Queue<'_>, args: &CancelArgs) -> Result<(), Failure> {
-    let mut body = args.action.body();
-    body["state"] = json!(args.state);
+    let body = |step: Step| {
+        selecting!(args.action.selector, CancelRequest<ApiPartition, ApiOffset> {
+            state: args.state,
+            all: args.action.all,
+            dry_run: step.dry_run,
+            after: step.after,
+        })
+    };
     let question = format!("Cancel messages of {}", queue.name);
     let result: CancelResult = args
         .action

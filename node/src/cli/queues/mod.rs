@@ -9,10 +9,11 @@ mod settings;
 mod show;
 
 use reqwest::{Method, RequestBuilder};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use sluice_types::{NodeName, QueueName};
-use sluice_wire::queues::{QueueDescription, RetryResult};
+use sluice_wire::fields::{NoFields, Text};
+use sluice_wire::queues::{MoveQueueRequest, QueueDescription, RetryResult};
 
 use self::messages::MessageArgs;
 use super::admin_port::{AdminPort, Client, Failure};
@@ -102,17 +103,25 @@ impl Queue<'_> {
     }
 
     async fn description(&self) -> Result<QueueDescription, Failure> {
-        self.read(&[], &json!({})).await
+        self.read(&[], &NoFields {}).await
     }
 
     /// Sends a `GET` with this query.
-    async fn read<T: DeserializeOwned>(&self, path: &[&str], query: &Value) -> Result<T, Failure> {
+    async fn read<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        query: &impl Serialize,
+    ) -> Result<T, Failure> {
         let request = self.request(Method::GET, path).query(query);
         self.client.fetch(request).await
     }
 
     /// Sends a `POST` with this body.
-    async fn act<T: DeserializeOwned>(&self, path: &[&str], body: &Value) -> Result<T, Failure> {
+    async fn act<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
         let request = self.request(Method::POST, path).json(body);
         self.client.fetch(request).await
     }
@@ -147,14 +156,14 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
 }
 
 async fn switch(queue: &Queue<'_>, action: &str, text: &str) -> Result<(), Failure> {
-    let request = queue.request(Method::POST, &[action]).json(&json!({}));
+    let request = queue.request(Method::POST, &[action]).json(&NoFields {});
     queue.client.send(request).await?;
     queue.client.print_text(text);
     Ok(())
 }
 
 async fn retry(queue: &Queue<'_>) -> Result<(), Failure> {
-    let response: RetryResult = queue.act(&["retry"], &json!({})).await?;
+    let response: RetryResult = queue.act(&["retry"], &NoFields {}).await?;
     let text = format!("Messages that are due now: {}.\n", response.retried);
     queue.client.print(&response, &text);
     Ok(())
@@ -194,10 +203,10 @@ async fn delete(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
 
 async fn move_to(queue: &Queue<'_>, node: &NodeName) -> Result<(), Failure> {
     let request = queue.request(Method::POST, &["move"]);
-    queue
-        .client
-        .send(request.json(&json!({"node": node})))
-        .await?;
+    let body = MoveQueueRequest {
+        node: Text(node.to_string()),
+    };
+    queue.client.send(request.json(&body)).await?;
     queue
         .client
         .print_text(&format!("{node} now owns {}.\n", queue.name));

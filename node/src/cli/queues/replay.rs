@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::json;
 use sluice_types::QueueName;
-use sluice_wire::queues::{Replay, ReplayList, ReplayState};
+use sluice_wire::fields::NoFields;
+use sluice_wire::queues::{Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
 use tokio::time::sleep;
 
 use super::Queue;
-use super::selector::{ActionArgs, Partial};
+use super::selector::{ActionArgs, Partial, Step, selecting};
 use crate::cli::admin_port::Failure;
 use crate::cli::exit_status::EXIT_REFUSED;
 use crate::cli::table::{Table, plain, utc_time};
@@ -31,7 +31,7 @@ pub(super) struct StartArgs {
     /// A name with which the replay starts only once [default: derived from the selection, which differs
     /// each time with a time such as 1h]
     #[arg(long)]
-    id: Option<String>,
+    id: Option<ReplayId>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -59,11 +59,17 @@ impl Partial for Replay {
 }
 
 pub(super) async fn start(queue: &Queue<'_>, args: &StartArgs) -> Result<(), Failure> {
-    let mut body = args.action.body();
-    body["include_delayed"] = json!(args.include_delayed);
-    body["include_cancelled"] = json!(args.include_cancelled);
-    body["id"] = json!(args.id);
-    let mut replay: Replay = queue.preview("replay", &body).await?;
+    let body = |step: Step| {
+        selecting!(args.action.selector, ReplayRequest<ApiPartition, ApiOffset> {
+            include_delayed: args.include_delayed,
+            include_cancelled: args.include_cancelled,
+            id: args.id.clone(),
+            all: args.action.all,
+            dry_run: step.dry_run,
+            after: step.after,
+        })
+    };
+    let mut replay: Replay = queue.preview("replay", body).await?;
     if !replay.repeated {
         warn_of_overlaps(queue, &replay).await?;
     }
@@ -96,7 +102,7 @@ pub(super) async fn start(queue: &Queue<'_>, args: &StartArgs) -> Result<(), Fai
 
 /// A time such as `1h` is another one in each call, so the queue does not recognise a repeated command.
 async fn warn_of_overlaps(queue: &Queue<'_>, preview: &Replay) -> Result<(), Failure> {
-    let list: ReplayList = queue.read(&["replays"], &json!({})).await?;
+    let list: ReplayList = queue.read(&["replays"], &NoFields {}).await?;
     let begins_before_end = |first: &Replay, second: &Replay| {
         second
             .until
@@ -108,7 +114,7 @@ async fn warn_of_overlaps(queue: &Queue<'_>, preview: &Replay) -> Result<(), Fai
             && earlier.key_base64 == preview.key_base64
             && earlier.tenant == preview.tenant
             && earlier.until_offset == preview.until_offset
-            && json!(earlier.position) == json!(preview.position);
+            && earlier.position == preview.position;
         if has_same_conditions
             && begins_before_end(earlier, preview)
             && begins_before_end(preview, earlier)
@@ -190,13 +196,13 @@ fn replays_table(replays: &[Replay]) -> String {
 }
 
 pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failure> {
-    let mut list: ReplayList = queue.read(&["replays"], &json!({})).await?;
+    let mut list: ReplayList = queue.read(&["replays"], &NoFields {}).await?;
     while args.wait
         && let Some(replay) = running(&list)
     {
         show_progress(format_args!("Offsets done: {}", progress(replay)));
         sleep(PROGRESS_INTERVAL).await;
-        list = queue.read(&["replays"], &json!({})).await?;
+        list = queue.read(&["replays"], &NoFields {}).await?;
     }
     queue.client.print(&list, &replays_table(&list.replays));
     if args.wait
@@ -214,7 +220,7 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
 }
 
 pub(super) async fn stop(queue: &Queue<'_>) -> Result<(), Failure> {
-    let list: ReplayList = queue.read(&["replays"], &json!({})).await?;
+    let list: ReplayList = queue.read(&["replays"], &NoFields {}).await?;
     let Some(running) = running(&list) else {
         return Err(Failure::new(EXIT_REFUSED, "No replay is running."));
     };

@@ -4,10 +4,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_http::error::Code;
 use sluice_types::{GroupId, QueueName, TopicName};
-use sluice_wire::queues::QueueSetup;
+use sluice_wire::queues::{QueueSetup, RecordPosition};
 
 use super::Queue;
-use super::selector::Position;
 use super::show::print_description;
 use crate::cli::admin_port::{Failure, parameters};
 use crate::cli::exit_status::{EXIT_REFUSED, EXIT_USAGE};
@@ -55,8 +54,8 @@ struct Start {
     start_group: Option<GroupId>,
     /// Starts at these offsets, such as orders/0/17,orders/1/5: one for each partition, or for each
     /// in which --start-group has none
-    #[arg(long, value_name = "POSITION,…", value_delimiter = ',', value_parser = Position::parse)]
-    start_offsets: Vec<Position>,
+    #[arg(long, value_name = "POSITION,…", value_delimiter = ',')]
+    start_offsets: Vec<RecordPosition>,
 }
 
 impl Start {
@@ -70,8 +69,8 @@ impl Start {
             start["group"] = json!(group);
         }
         for position in &self.start_offsets {
-            let topic = &mut start["offsets"][position.topic.as_str()];
-            topic[position.partition.to_string()] = json!(position.offset);
+            let topic = &mut start["offsets"][position.topic.0.as_str()];
+            topic[position.partition.0.to_string()] = json!(position.offset);
         }
         start
     }

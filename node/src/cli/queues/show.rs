@@ -5,9 +5,9 @@ use std::time::Duration;
 use humantime::format_duration;
 use reqwest::StatusCode;
 use serde::Serialize;
-use serde_json::json;
 use sluice_api::responses::{Alert, AlertKind, Worker, WorkerList};
 use sluice_types::{QueueStart, StartPoint};
+use sluice_wire::fields::NoFields;
 use sluice_wire::queues::{
     BlockedKey, InspectedQueue, InspectedQueues, QueueDescription, QueueSetup, StuckMessage,
 };
@@ -69,7 +69,7 @@ struct ShownQueue {
 
 pub(super) async fn show(queue: &Queue<'_>) -> Result<(), Failure> {
     let inspected = inspect(queue).await?;
-    let workers: WorkerList = queue.read(&["workers"], &json!({})).await?;
+    let workers: WorkerList = queue.read(&["workers"], &NoFields {}).await?;
     let alerts = fetch_alerts(queue.client, ("queue", queue.name.as_str())).await?;
     let alerts_text = alerts_table(&alerts);
     let shown = ShownQueue {

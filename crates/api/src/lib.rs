@@ -14,7 +14,7 @@
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
-//! responses.rs the types of the responses that the command line reads
+//! responses.rs the responses that the command line reads, beside those in `sluice-wire`
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
 //! ```
@@ -24,7 +24,8 @@
 //! that stand the structs of its request and its response, which also yield its part of the OpenAPI
 //! document; then the rights that it needs (`Input`), and its handler. If only one node can
 //! serve it, the handler makes an `OwnerCall`, which `PEER_ROUTES` lists. A new field is one field
-//! in such a struct: see `crates/http/src/input/fields.rs`.
+//! in such a struct: see `crates/http/src/input/fields.rs`. The structs that the command line and the
+//! engine of queues share are in `sluice-wire` instead.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
 //! `APIS` and `PEER_ROUTES`.

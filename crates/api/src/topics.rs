@@ -6,6 +6,9 @@ use actix_web::http::StatusCode;
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
+use sluice_wire::topics::{
+    CreateTopicRequest, OpenTransaction, PartitionDescription, TopicDescription,
+};
 
 use crate::prelude::*;
 use crate::topic_admin::topic_admin;
@@ -29,66 +32,18 @@ operation! {
     }
 }
 
-/// A topic and its partitions.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topic": "orders", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
-pub struct TopicDescription {
-    pub topic: ApiTopicName,
-    /// Kafka's settings `cleanup.policy`, `retention.bytes` and `retention.ms`. Absent if Kafka does
-    /// not show them, and for a new topic.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(required = false)]
-    pub configs: BTreeMap<String, String>,
-    /// All partitions, in their order.
-    pub partitions: Vec<PartitionDescription>,
-}
-
-/// A partition. Brokers are named by their ids.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PartitionDescription {
-    pub partition: ApiPartition,
-    /// The offset of the oldest record; `null` while the partition has no leader.
-    #[schema(required)]
-    pub first_offset: Option<i64>,
-    /// The offset after the newest record, or the first one of an open transaction; `null` while
-    /// the partition has no leader.
-    #[schema(required)]
-    pub end_offset: Option<i64>,
-    /// The broker that leads the partition; `null` if there is none.
-    #[schema(required)]
-    pub leader: Option<i32>,
-    /// The brokers that have a copy.
-    pub replicas: Vec<i32>,
-    /// The brokers whose copies are up to date.
-    pub in_sync_replicas: Vec<i32>,
-    /// The transaction that begins at `end_offset`. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub open_transaction: Option<OpenTransaction>,
-}
-
-/// A transaction that is neither committed nor aborted.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct OpenTransaction {
-    /// How many records Kafka holds back until it ends, including those of other producers.
-    pub held_records: i64,
-    /// A text that names its producer, usually the transactional id. `null` if Kafka does not tell, or
-    /// if the principal lacks `admin = "read"`.
-    #[schema(required)]
-    pub producer: Option<String>,
-}
-
-impl PartitionDescription {
-    fn new(metadata: PartitionMetadata, log: Option<&LogBounds>) -> Self {
-        Self {
-            partition: ApiPartition(metadata.partition),
-            first_offset: log.map(|log| log.first.get()),
-            end_offset: log.map(|log| log.end.get()),
-            leader: metadata.leader,
-            replicas: metadata.replicas,
-            in_sync_replicas: metadata.in_sync_replicas,
-            open_transaction: None,
-        }
+fn describe_partition(
+    metadata: PartitionMetadata,
+    log: Option<&LogBounds>,
+) -> PartitionDescription {
+    PartitionDescription {
+        partition: ApiPartition(metadata.partition),
+        first_offset: log.map(|log| log.first.get()),
+        end_offset: log.map(|log| log.end.get()),
+        leader: metadata.leader,
+        replicas: metadata.replicas,
+        in_sync_replicas: metadata.in_sync_replicas,
+        open_transaction: None,
     }
 }
 
@@ -150,7 +105,7 @@ async fn describe(
                 held_records,
                 producer: producers.get(&at).cloned(),
             }),
-            ..PartitionDescription::new(it, logs.get(&at))
+            ..describe_partition(it, logs.get(&at))
         }
     });
     Reply::json(&TopicDescription {
@@ -179,50 +134,25 @@ operation! {
     }
 }
 
-/// A topic to create.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topic": "refunds", "partitions": 3, "configs": {"retention.ms": "86400000"}}))]
-struct CreateTopicRequest {
-    topic: ApiTopicName,
-    /// The number of partitions: {min} to {max}. By default that of the brokers.
-    partitions: Option<Integer<1, 100_000>>,
-    /// The number of replicas of each partition: {min} to {max}. By default that of the brokers.
-    replication_factor: Option<Integer<1, 100>>,
-    /// Kafka's settings of the topic, by name.
-    configs: Option<TopicConfigs>,
-}
+struct Create(CreateTopicRequest);
 
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(serde_json::Value) = Self::parse -> String)]
-struct TopicConfigs(BTreeMap<String, String>);
-
-inline_schema!(
-    TopicConfigs = json!({"type": "object", "additionalProperties": {"type": "string"}})
-);
-
-impl TopicConfigs {
-    fn parse(value: serde_json::Value) -> Result<Self, String> {
-        let configs = serde_json::from_value(value).map(Self);
-        configs.map_err(|_| "must be an object whose values are strings".to_owned())
-    }
-}
-
-impl Input for CreateTopicRequest {
+impl Input for Create {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let body = request.read_required_json().await?;
-        Fields::from_body(body, request.query_errors()).parse()
+        Fields::from_body(body, request.query_errors())
+            .parse()
+            .map(Self)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
-            manage_topic: Some(&self.topic.0),
+            manage_topic: Some(&self.0.topic.0),
             ..RequiredRights::default()
         }
     }
 }
 
-async fn create(request: &RequestContext, input: CreateTopicRequest) -> Result<Reply, Problem> {
+async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply, Problem> {
     let topic = input.topic;
     let settings = TopicSettings {
         partitions: input.partitions.map(|it| it.count().cast_signed()),
@@ -237,7 +167,7 @@ async fn create(request: &RequestContext, input: CreateTopicRequest) -> Result<R
     let end = sluice_types::Offset::ZERO;
     let described = partitions
         .into_iter()
-        .map(|it| PartitionDescription::new(it, Some(&LogBounds { first, end })));
+        .map(|it| describe_partition(it, Some(&LogBounds { first, end })));
     let response = Reply::json(&TopicDescription {
         topic,
         configs: BTreeMap::new(),

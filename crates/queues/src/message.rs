@@ -190,7 +190,7 @@ pub enum Action {
 
 impl Action {
     /// The most characters of a reason.
-    pub const MAX_REASON_LENGTH: usize = 500;
+    pub const MAX_REASON_LENGTH: usize = sluice_wire::queues::MAX_REASON_LENGTH;
 }
 
 /// The result of an action on a message.
@@ -206,20 +206,6 @@ pub enum Outcome {
     Finished,
     /// It is not known whether the delivery log has the action. The worker can send it again.
     NotConfirmed,
-}
-
-/// The result of cancelling a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cancelled {
-    /// The message is not delivered any more.
-    Cancelled,
-    /// A worker has it.
-    InFlight,
-    /// It is a dead letter.
-    Dead,
-    /// It has no unfinished message for another reason, or for one that is not known.
-    Ended,
 }
 
 #[cfg(test)]

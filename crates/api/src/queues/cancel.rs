@@ -4,11 +4,10 @@ use sluice_cluster::operations::{Cancel, CancelSelected};
 use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
+use sluice_wire::queues::{CancelRequest, CancelResult};
 
-use super::messages::ApiMessageState;
-use super::search::After;
-use super::selector::{check_scope, check_selector, for_audit, for_event, with_selector};
-use super::{ApiQueueName, MANAGE_ERRORS, RequestedQueue};
+use super::selector::{check_scope, check_selector, cursor, for_audit, for_event, take_selector};
+use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -28,52 +27,6 @@ operation! {
     }
 }
 
-with_selector! {
-    /// The messages to cancel: one by its position, or those that meet all conditions.
-    #[schema(example = json!({"key": "4711", "state": "delayed"}))]
-    struct CancelRequest<ApiPartition, ApiOffset> {
-        /// Only messages in this state: `waiting`, `delayed` or `retrying`.
-        state: Option<ApiMessageState>,
-        /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
-        #[schema(default = false)]
-        all: bool,
-        /// Whether the request only counts the messages, by default `{default}`.
-        #[schema(default = false)]
-        dry_run: bool,
-        /// The `next` of the previous response.
-        after: Option<After>,
-    }
-}
-
-/// What a cancel has done, or would do.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"cancelled": 1, "in_flight": 0, "complete": true, "next": null}))]
-pub struct CancelResult {
-    /// Only for a position, and not in a dry run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub result: Option<ApiCancelled>,
-    /// How many messages this request has cancelled.
-    pub cancelled: u64,
-    /// How many it has left, because workers have them. These are retried if they fail.
-    pub in_flight: u64,
-    /// False if other selected messages may be left. Then send the request again: with `next` as `after`,
-    /// or later if `next` is `null`, because some records cannot be read now.
-    pub complete: bool,
-    /// `null` at the end of the search.
-    #[schema(required)]
-    pub next: Option<String>,
-}
-
-choice! {
-    /// The result of a cancel. `cancelled`: the message is not delivered any more; `in_flight`: it is too
-    /// late, because a worker has it; `dead`: it is a dead letter; `ended`: it had ended before, and a
-    /// look-up may tell how.
-    pub ApiCancelled(Cancelled) as "CancelOutcome" {
-        Cancelled = "cancelled", InFlight = "in_flight", Dead = "dead", Ended = "ended",
-    }
-}
-
 struct CancelInput {
     queue: RequestedQueue,
     bulk: BulkRequest,
@@ -85,10 +38,10 @@ impl Input for CancelInput {
         let body = request.read_required_json().await?;
         let mut fields = Fields::<CancelRequest>::from_body(body, request.query_errors());
         check_selector(&mut fields);
-        let mut body = fields.parse()?;
+        let body = fields.parse()?;
         let selector = Selector {
-            state: body.state.map(|state| state.0),
-            ..body.take_selector()
+            state: body.state,
+            ..take_selector!(body)
         };
         check_scope(&selector, body.all)?;
         // Whether a record that was not scanned is blocked is not known.
@@ -106,7 +59,7 @@ impl Input for CancelInput {
         }
         let bulk = BulkRequest {
             selector,
-            after: body.after.map(|after| after.0),
+            after: cursor(body.after),
             is_preview: body.dry_run,
         };
         Ok(Self { queue, bulk })
@@ -133,7 +86,7 @@ async fn cancel(
         Some(job) if !is_preview => {
             let result = queue.at_owner(request, Cancel(job)).await?;
             CancelResult {
-                result: Some(ApiCancelled(result)),
+                result: Some(result),
                 cancelled: (result == Cancelled::Cancelled).into(),
                 in_flight: (result == Cancelled::InFlight).into(),
                 complete: true,

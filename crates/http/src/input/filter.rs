@@ -51,7 +51,7 @@ struct ValueCondition(());
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
 pub struct ApiFilter(pub Filter);
 
-crate::inline_schema!(
+sluice_wire::inline_schema!(
     ApiFilter = {
         let texts = |description: &str| {
             json!({"description": description, "oneOf": [
@@ -198,7 +198,9 @@ pub(super) fn check_size(filter: &Filter) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Fields, NoFields};
+    use sluice_wire::fields::NoFields;
+
+    use super::super::Fields;
     use super::*;
 
     fn from_query(query: &str) -> Result<Filter, Vec<String>> {

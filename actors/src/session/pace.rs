@@ -171,7 +171,8 @@ mod tests {
         assert_eq!(pace.slow_client().unwrap().max_records, 250);
         let learned = LimitChange::Set(NonZeroU32::new(250));
         assert_eq!(pace.change_for_group(), learned);
-        assert_eq!(sizes(&mut pace, 20_000).await[1..], [1; 10]);
+        let with_probe = [250, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2];
+        assert_eq!(sizes(&mut pace, 20_000).await, with_probe);
     }
 
     #[tokio::test(start_paused = true)]

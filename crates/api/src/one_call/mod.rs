@@ -10,7 +10,7 @@
 //! ```
 
 mod consume;
-pub(crate) mod info;
+mod info;
 mod messages;
 mod produce;
 mod response_writer;

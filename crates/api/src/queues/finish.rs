@@ -7,6 +7,7 @@ use std::time::Duration;
 use sluice_cluster::operations::{self as commands, Actions};
 use sluice_http::error::FieldError;
 use sluice_queues::{Action, MAX_DELAY, MAX_HOLD, Outcome, Receipt};
+use sluice_wire::queues::Reason;
 
 use super::RequestedQueue;
 use crate::prelude::*;
@@ -25,7 +26,6 @@ pub(super) const DEFAULT_VISIBILITY_MS: i64 = 60_000;
 
 /// How long no worker gets a message, in milliseconds.
 pub(crate) type Delay = Integer<0, { MAX_DELAY.as_millis() as i64 }>;
-type Reason = Text<{ Action::MAX_REASON_LENGTH }>;
 
 operation! {
     /// Finishes messages that you have received.

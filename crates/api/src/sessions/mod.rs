@@ -12,7 +12,6 @@
 //! assignment.rs    returns the partitions, or assigns others manually
 //! description.rs   describes and deletes it
 //! recipients.rs    finds the session of a call
-//! by_partition.rs  parses values by topic and partition
 //! ```
 
 mod assignment;

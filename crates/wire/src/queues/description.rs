@@ -22,7 +22,7 @@ pub struct QueueDescription {
     pub figures: QueueFigures,
 }
 
-/// It has more fields than `json!` can expand. The schema requires them in this order.
+/// It has more fields than `json!` can expand.
 const EXAMPLE: &str = r#"{
     "alert_after_ms": 300000, "backoff_ms": 1000, "blocked": 40,
     "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}],
@@ -53,8 +53,7 @@ impl PartialSchema for QueueDescription {
         for part in [json!(QueueSetup::schema()), json!(QueueFigures::schema())] {
             properties.extend(part["properties"].as_object().cloned().unwrap_or_default());
         }
-        let mut required = Vec::from_iter(properties.keys());
-        required.sort_by_key(|name| EXAMPLE.find(&format!("\"{name}\"")));
+        let required = Vec::from_iter(properties.keys());
         schema_from_json(json!({
             "type": "object", "description": "A queue, and what is going on in it.",
             "required": required, "properties": properties, "example": Self::example(),

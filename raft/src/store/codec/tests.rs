@@ -77,7 +77,10 @@ fn handover() -> Handover {
         start_overrides: start_overrides(),
         client_positions: PartitionMap::from_iter([(topic_partition(2), Offset::ZERO)]),
         first_uncommitted: PartitionMap::from_iter([(topic_partition(1), Offset::ZERO)]),
-        held_since: Default::default(),
+        held_since: sluice_types::HeldSince {
+            current_generation: 4,
+            partitions: PartitionMap::from_iter([(topic_partition(2), 3)]),
+        },
         idle_time: Duration::from_millis(1500),
     }
 }

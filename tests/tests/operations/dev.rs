@@ -72,7 +72,9 @@ async fn a_queue_retries_redrives_and_begins_again_after_its_deletion() {
 
 #[tokio::test]
 async fn a_topic_that_appears_while_its_group_has_no_session_is_read_from_its_beginning() {
-    let client = node().await.client();
+    // Another test expects only the sample topics on the shared node.
+    let node = start().await;
+    let client = node.client();
     let group = unique("g");
     let create_topic_with_record = async |suffix: &str| {
         let topic = format!("{group}.{suffix}");

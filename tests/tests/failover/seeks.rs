@@ -1,5 +1,5 @@
 //! Tests where sessions continue when an owner is lost around a seek, a commit, a rebalance, or
-//! new partitions.
+//! new partitions or topics.
 
 use std::time::Duration;
 
@@ -348,6 +348,34 @@ async fn a_partition_gets_a_member_if_the_owner_dies_between_two_rounds_of_a_reb
 
     eventually(DEADLINE, "the new member has a partition", async || {
         has_partition(&newcomer)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_topic_is_read_if_the_owner_dies_before_the_group_has_heard_of_it() {
+    let kafka = TestKafka::shared().await;
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let cluster = TestCluster::builder(&proxy.bootstrap()).start().await;
+    let session = SeekSession::subscribe(&cluster, kafka, 1, json!({})).await;
+    let replacement = unique("replacement");
+    kafka.create_topic(&replacement, 1).await.unwrap();
+
+    let join = proxy.hold_request(ApiKey::JoinGroup, &replacement);
+    let path = format!("/api/consumers/{}/subscription", session.id);
+    let topics = json!({"topics": [replacement]});
+    let client = cluster.client(0);
+    tokio::select! {
+        changed = client.call(Method::PUT, &path, topics) => panic!("no join: {changed:?}"),
+        () = join.wait_until_held() => {}
+    }
+    let lost = session.kill_owner().await;
+
+    let client = cluster.client((lost + 1) % 3);
+    eventually(DEADLINE, "the session has the new topic", async || {
+        let described = client.describe(&session.id).await;
+        described.status() == Some(200)
+            && described.expect(200)["assignment"] == json!({&replacement: [0]})
     })
     .await;
 }

@@ -4,7 +4,7 @@
 //! others return at once.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{Config, Error};
 
-/// A topic that does not exist.
+/// The beginning of the names of topics that do not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
 
 /// A consumer that reads records from Kafka and commits offsets for a session. When it is dropped,
@@ -127,8 +127,12 @@ impl KafkaConsumer {
     /// # Errors
     /// If librdkafka refuses the subscription.
     pub fn enforce_rebalance(&self, topics: &[TopicName]) -> Result<(), Error> {
+        // librdkafka also caches that a topic does not exist, so each name works only once.
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let unknown = format!("{NONEXISTENT_TOPIC}.{number}");
         let names = topics.iter().map(TopicName::as_str);
-        let names: Vec<&str> = names.chain([NONEXISTENT_TOPIC]).collect();
+        let names: Vec<&str> = names.chain([unknown.as_str()]).collect();
         Ok(self.consumer().subscribe(&names)?)
     }
 

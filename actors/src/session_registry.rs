@@ -13,7 +13,7 @@ use sluice_types::{
 /// Whether a node still owns a session, as the registry's response about its claim.
 #[derive(Clone, Debug)]
 pub enum ClaimStatus {
-    Owner(SessionMetadata),
+    Owner(Box<SessionMetadata>),
     /// Another node, or a later epoch, owns the session. Drop the Kafka consumer without leaving
     /// the group.
     Fenced,

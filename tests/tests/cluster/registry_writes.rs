@@ -62,7 +62,7 @@ impl SessionRegistry for SlowRegistry {
     }
 
     async fn check_claim(&self, _: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
-        Ok(ClaimStatus::Owner(self.record.clone()))
+        Ok(ClaimStatus::Owner(Box::new(self.record.clone())))
     }
 
     async fn record_seek(

@@ -114,7 +114,7 @@ async fn confirm(
             // applied, even if librdkafka has joined the group again by itself.
             *metadata = SessionMetadata {
                 pending_handover: metadata.pending_handover.take(),
-                ..stored
+                ..*stored
             };
             return Ok(());
         }

@@ -78,7 +78,7 @@ impl SessionRegistry for OwnerStub {
     }
 
     async fn check_claim(&self, _: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
-        Ok(ClaimStatus::Owner(self.metadata.clone()))
+        Ok(ClaimStatus::Owner(Box::new(self.metadata.clone())))
     }
 
     async fn record_seek(

@@ -181,7 +181,7 @@ fn claim_status(session: &Session, claim: &Claim, identity: &NodeIdentity) -> Cl
     if session.epoch != claim.epoch {
         return ClaimStatus::Fenced;
     }
-    ClaimStatus::Owner(session_metadata(session))
+    ClaimStatus::Owner(Box::new(session_metadata(session)))
 }
 
 /// Returns the metadata that the owner of a session needs.

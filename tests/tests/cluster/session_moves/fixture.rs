@@ -65,7 +65,7 @@ impl SessionRegistry for InMemoryRegistry {
     async fn check_claim(&self, claim: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
         let held = self.session();
         Ok(if held.epoch == claim.epoch {
-            ClaimStatus::Owner(held.record.clone())
+            ClaimStatus::Owner(Box::new(held.record.clone()))
         } else {
             ClaimStatus::Fenced
         })

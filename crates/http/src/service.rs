@@ -14,6 +14,7 @@ use actix_web::http::{Method, StatusCode, Uri};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::Caller;
+use sluice_cluster::Watchdog;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
 use tokio::time::Instant;
@@ -167,6 +168,7 @@ impl PortService {
         let reply = {
             // Pinned here, because a future that is passed on by value is copied.
             let responding = pin!(self.respond_to_client(port, received, &record));
+            let responding = Watchdog::count_as_progress(responding);
             trace.scope(catch_panic(responding, path.dialect)).await
         };
         let mut reply = reply.unwrap_or_else(|refused| *refused);

@@ -5,12 +5,14 @@ use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use sluice_access_rules::Caller;
+use sluice_cluster::Watchdog;
 use sluice_cluster::operations::CallError;
 use sluice_cluster::ownership::Error::Misdirected;
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
@@ -226,7 +228,8 @@ impl PeerService {
         };
         let span = log_span(state, None, route.name, request_id, parent, &trace);
         let serving = async {
-            let running = AssertUnwindSafe(self.run(route, &head, request, permit));
+            let running = pin!(self.run(route, &head, request, permit));
+            let running = AssertUnwindSafe(Watchdog::count_as_progress(running));
             let result = running.catch_unwind().await;
             match result.unwrap_or_else(|panic| Err(panic_problem(&*panic).into())) {
                 Ok(returned) => {

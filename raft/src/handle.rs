@@ -11,8 +11,8 @@ use sluice_types::{
 use crate::consensus::RegistryClient;
 use crate::replica::Replica;
 use crate::{
-    ClusterId, Command, CommandOutcome, Consensus, Error, LostRights, Node, NodeRegistration,
-    QueueEntry, QueueStatus, RegistryWatch, SessionView, SessionWatch, placement,
+    ClusterId, Command, CommandOutcome, Consensus, Error, FormerSubscription, LostRights, Node,
+    NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, SessionView, SessionWatch, placement,
 };
 
 /// A handle that reads and changes the session registry. Clones use the same registry.
@@ -149,6 +149,16 @@ impl RegistryHandle {
     /// node's replica.
     pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
         self.inner.replica.read().response_limit(group, now)
+    }
+
+    /// Returns the [former subscriptions](crate::Registry::former_subscriptions) of a group, from this
+    /// node's replica.
+    pub fn former_subscriptions(
+        &self,
+        group: &GroupId,
+        now: Timestamp,
+    ) -> Vec<Arc<FormerSubscription>> {
+        self.inner.replica.read().former_subscriptions(group, now)
     }
 
     /// Counts the sessions that other nodes own and whose handover they have not used yet, from

@@ -59,8 +59,8 @@ pub use net::{Transport, TransportError};
 pub use node_address::{InvalidAddress, NodeAddress};
 pub use registry::placement;
 pub use registry::{
-    CommandOutcome, ExportedQueue, LostRights, Node, PartitionCounts, QueueEntry, QueuePlacement,
-    QueueStatus, Registry, Session, SessionState, SessionView,
+    CommandOutcome, ExportedQueue, FormerSubscription, LostRights, Node, PartitionCounts,
+    QueueEntry, QueuePlacement, QueueStatus, Registry, Session, SessionState, SessionView,
 };
 pub use server::RaftServer;
 pub use store::{DiskSpace, FailureWatch, StoreFailure, VolumeError};

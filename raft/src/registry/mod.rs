@@ -22,6 +22,7 @@
 //!                       +----+
 //! ```
 
+mod former_subscriptions;
 mod node;
 mod nodes;
 mod partition_counts;
@@ -42,6 +43,8 @@ use sluice_types::{
 };
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
+pub use former_subscriptions::FormerSubscription;
+use former_subscriptions::FormerSubscriptions;
 pub use node::Node;
 pub(crate) use nodes::AbruptEnds;
 use nodes::{NodeOutcome, NodeTable};
@@ -121,6 +124,7 @@ pub struct Registry {
     generation: u32,
     queues: QueueTable,
     response_limits: ResponseLimits,
+    former_subscriptions: FormerSubscriptions,
 }
 
 impl Registry {
@@ -180,7 +184,9 @@ impl Registry {
                 claim,
                 seq,
                 subscription,
-            } => self.change_session(&claim, |session| session.change_topics(seq, subscription)),
+            } => {
+                self.change_subscription(&claim, |session| session.change_topics(seq, subscription))
+            }
             Command::LimitResponses {
                 claim,
                 max_records,
@@ -310,6 +316,16 @@ impl Registry {
     /// session has left a limit.
     pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
         self.response_limits.get(group, now)
+    }
+
+    /// Returns the selectors by which sessions of this group have waited for topics, until they ended
+    /// or changed their subscription. Each is kept for seven days after its session has ended.
+    pub fn former_subscriptions(
+        &self,
+        group: &GroupId,
+        now: Timestamp,
+    ) -> Vec<Arc<FormerSubscription>> {
+        self.former_subscriptions.of_group(group, now)
     }
 
     /// Returns how many sessions there are, including those being deleted.

@@ -119,7 +119,24 @@ impl Registry {
         if owner.is_some_and(|owner| self.nodes.state(owner) == NodeState::Dead) {
             return CommandOutcome::NodeNotAlive;
         }
-        self.change_session(claim, assign)
+        self.change_subscription(claim, assign)
+    }
+
+    /// Changes one session, and keeps its selector for the group if the change replaces that.
+    pub(super) fn change_subscription(
+        &mut self,
+        claim: &Claim,
+        change: impl FnOnce(&mut Session) -> bool,
+    ) -> CommandOutcome {
+        let before = self.sessions.get(&claim.id).cloned();
+        let outcome = self.change_session(claim, change);
+        if let CommandOutcome::SessionChanged(after) = &outcome
+            && let Some(before) = before
+            && before.spec.options.selector != after.spec.options.selector
+        {
+            self.former_subscriptions.insert(&before);
+        }
+        outcome
     }
 
     /// Changes one session. `change` returns whether the session is then as requested.
@@ -141,9 +158,13 @@ impl Registry {
         lost_rights: Vec<Right>,
     ) -> CommandOutcome {
         let outcome = self.change_session(claim, |session| session.delete(at));
-        if let CommandOutcome::SessionChanged(session) = &outcome
-            && !lost_rights.is_empty()
-        {
+        let CommandOutcome::SessionChanged(session) = &outcome else {
+            return outcome;
+        };
+        self.former_subscriptions.insert(session);
+        self.former_subscriptions
+            .note_session_end(&session.spec.group_id, at);
+        if !lost_rights.is_empty() {
             self.tombstones.insert_lost_rights(session, lost_rights, at);
         }
         outcome

@@ -212,6 +212,25 @@ async fn what_appears_after_a_group_began_is_read_from_its_beginning_by_any_memb
 }
 
 #[tokio::test]
+async fn a_group_without_a_session_or_a_commit_still_knows_which_topics_are_new() {
+    let group = Group::new().await;
+    let read_in_new_session = async |count| {
+        let mut member = group.subscribe(json!({})).await;
+        member.read(count).await;
+        member.delete().await;
+    };
+    // The pattern has matched nothing so far.
+    group.subscribe(json!({})).await.delete().await;
+    let first = group.create_topic("first", 1, 40).await;
+    read_in_new_session(40).await;
+
+    // Kafka deletes the group's commits with their topic.
+    group.kafka.delete_topic(&first).await.unwrap();
+    group.create_topic("second", 1, 7).await;
+    read_in_new_session(7).await;
+}
+
+#[tokio::test]
 async fn a_topic_that_a_client_adds_by_name_follows_the_reset_policy() {
     let group = Group::new().await;
     let first = group.create_topic("a", 1, 0).await;

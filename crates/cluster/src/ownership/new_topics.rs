@@ -5,11 +5,14 @@
 //!
 //! | | new partitions |
 //! |---|---|
-//! | a session of the group has the topic | those that are new to that session |
-//! | a session of the group waits for the topic, by name or by pattern | all |
+//! | a reader of the group has the topic | those that are new to that reader |
+//! | a reader of the group waits for the topic, by name or by pattern | all |
 //! | the group has committed in the topic | all without a commit |
-//! | the group has no session, but has committed in another topic that the pattern matches | all |
+//! | the group has no reader, but has committed in another topic that the pattern matches | all |
 //! | otherwise | none |
+//!
+//! A *reader* is a session, or the subscription that the registry has kept of an earlier one. A group
+//! with commits has none after the restart of a node whose registry is only in memory.
 //!
 //! Only the commits of sessions count, because a session with `latest` commits where each partition
 //! starts. Other clients may have no commit in an old partition.
@@ -17,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sluice_kafka::Error;
-use sluice_raft::SessionView;
+use sluice_raft::{FormerSubscription, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{
     KafkaIdentity, KnownTopics, OffsetReset, Partitions, SessionSpec, TopicName, TopicSelector,
@@ -58,9 +61,15 @@ pub(super) async fn describe<H: SessionHost>(
     if !missing.is_empty() {
         return Err(Error::TopicNotFound(missing));
     }
-    let mut readers = core.registry.list(Some(&spec.group_id), None, usize::MAX);
-    readers.retain(|it| !it.spec.topics.is_empty() || it.spec.options.selector.is_some());
-    let mut counts = counts_of_readers(&readers, topics)?;
+    let mut sessions = core.registry.list(Some(&spec.group_id), None, usize::MAX);
+    sessions.retain(|it| !it.spec.topics.is_empty() || it.spec.options.selector.is_some());
+    let mut former = core
+        .registry
+        .former_subscriptions(&spec.group_id, core.clock.now());
+    former.retain(|subscription| continues(spec, subscription));
+    let mut readers: Vec<Reader> = sessions.iter().map(Reader::of_session).collect();
+    readers.extend(former.iter().map(|it| Reader::of_former(it)));
+    let mut counts = counts_of_readers(&readers, topics, &known)?;
     // With the other policies, it makes no difference whether a partition is new.
     if spec.auto_offset_reset == OffsetReset::Latest && counts.len() < topics.len() {
         let partitions = Partitions::all_of(&PartitionCounts::from_iter(known.partition_counts()));
@@ -80,22 +89,71 @@ pub(super) async fn describe<H: SessionHost>(
     })
 }
 
-/// Returns the initial partition counts of those `topics` that one of the sessions has or waits for.
+/// What a present or an earlier session of the group knows of its topics.
+struct Reader<'a> {
+    selector: Option<&'a TopicSelector>,
+    initial_partition_counts: &'a sluice_raft::PartitionCounts,
+    known: &'a KnownTopics,
+}
+
+impl<'a> Reader<'a> {
+    fn of_session(session: &'a SessionView) -> Self {
+        Self {
+            selector: session.spec.options.selector.as_ref(),
+            initial_partition_counts: &session.initial_partition_counts,
+            known: &session.known_topics,
+        }
+    }
+
+    fn of_former(subscription: &'a FormerSubscription) -> Self {
+        Self {
+            selector: Some(&subscription.selector),
+            initial_partition_counts: &subscription.initial_partition_counts,
+            known: &subscription.known_topics,
+        }
+    }
+
+    /// Returns whether the topic was deleted and created again since this reader first saw it.
+    fn has_seen_predecessor(&self, topic: &TopicName, current: &KnownTopics) -> bool {
+        let Some(current_id) = current.ids(topic).first() else {
+            return false;
+        };
+        self.known.ids(topic).iter().any(|id| id != current_id)
+    }
+}
+
+/// Returns whether a session goes on waiting for topics as the former subscription did. If a client has
+/// replaced a pattern with names, those follow `auto_offset_reset`.
+fn continues(spec: &SessionSpec, former: &FormerSubscription) -> bool {
+    match &spec.options.selector {
+        Some(TopicSelector::Pattern(_)) => true,
+        Some(TopicSelector::Names(_)) => matches!(former.selector, TopicSelector::Names(_)),
+        None => false,
+    }
+}
+
+/// Returns the initial partition counts of those `topics` that one of the readers has or waits for.
 fn counts_of_readers(
-    readers: &[SessionView],
+    readers: &[Reader],
     topics: &[TopicName],
+    current: &KnownTopics,
 ) -> Result<PartitionCounts, Error> {
     let wanted: BTreeSet<&TopicName> = topics.iter().collect();
     let mut counts = PartitionCounts::new();
     let mut selectors: Vec<&TopicSelector> = Vec::new();
     for reader in readers {
-        for (topic, count) in PartitionCounts::from(&reader.initial_partition_counts) {
-            if wanted.contains(&topic) {
+        for (topic, count) in PartitionCounts::from(reader.initial_partition_counts) {
+            if !wanted.contains(&topic) {
+                continue;
+            }
+            if reader.has_seen_predecessor(&topic, current) {
+                counts.insert(topic, 0);
+            } else {
                 let lowest = counts.entry(topic).or_insert(count);
                 *lowest = count.min(*lowest);
             }
         }
-        if let Some(selector) = &reader.spec.options.selector
+        if let Some(selector) = reader.selector
             && !selectors.contains(&selector)
         {
             selectors.push(selector);

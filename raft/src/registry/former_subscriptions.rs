@@ -16,6 +16,8 @@ const RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// The limit on the topic names and patterns of all groups. Clients that use a new group each time
 /// must not fill the registry.
 const MAX_NAMES: usize = 10_000;
+/// The limit on the subscriptions of one group. Each subscribe in that group compiles their patterns.
+const MAX_PER_GROUP: usize = 4;
 
 /// A selector that a session had, with the topics that it had found by then.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,14 +69,19 @@ impl FormerSubscriptions {
         if spec.auto_offset_reset != OffsetReset::Latest {
             return;
         }
-        self.0.retain(|entry| {
-            entry.group != spec.group_id || entry.subscription.selector != *selector
-        });
         let names = match selector {
             TopicSelector::Names(names) if names.len() == spec.topics.len() => return,
             TopicSelector::Names(names) => names.len(),
             TopicSelector::Pattern(_) => 1 + spec.topics.len(),
         };
+        let is_of_group = |entry: &Entry| entry.group == spec.group_id;
+        self.0
+            .retain(|entry| !is_of_group(entry) || entry.subscription.selector != *selector);
+        if self.0.iter().filter(|entry| is_of_group(entry)).count() >= MAX_PER_GROUP
+            && let Some(oldest) = self.0.iter().position(is_of_group)
+        {
+            self.0.remove(oldest);
+        }
         self.0.push(Entry {
             group: spec.group_id.clone(),
             principal: spec.principal.as_ref().map(|it| it.name.clone()),
@@ -155,6 +162,20 @@ mod tests {
         former.note_session_end(&session.spec.group_id, Timestamp::from_millis(0));
         assert_eq!(count(&former, "billing", RETENTION_MS - 1), 1);
         assert_eq!(count(&former, "billing", RETENTION_MS), 0);
+    }
+
+    #[test]
+    fn a_group_keeps_only_its_latest_patterns() {
+        let mut session = session("shop", "billing", 0);
+        let pattern = |number: usize| TopicSelector::Pattern(format!("t{number}.*"));
+        let mut former = FormerSubscriptions::default();
+        for number in 0..=MAX_PER_GROUP {
+            session.spec.options.selector = Some(pattern(number));
+            former.insert(&session);
+        }
+        let kept = former.of_group(&session.spec.group_id, Timestamp::from_millis(0));
+        let selectors = Vec::from_iter(kept.iter().map(|it| it.selector.clone()));
+        assert_eq!(selectors, Vec::from_iter((1..=MAX_PER_GROUP).map(pattern)));
     }
 
     #[test]

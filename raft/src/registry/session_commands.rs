@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use sluice_types::{Claim, ConsumerId, Epoch, NodeId, Right, Timestamp};
+use sluice_types::{Claim, ConsumerId, Epoch, NodeId, Right, Timestamp, TopicSelector};
 
 use super::{CommandOutcome, Registry, Session};
 use crate::{Move, NewSession, NodeState};
@@ -122,7 +122,8 @@ impl Registry {
         self.change_subscription(claim, assign)
     }
 
-    /// Changes one session, and keeps its selector for the group if the change replaces that.
+    /// Changes one session, and keeps its selector for the group if the change replaces that. A name
+    /// that a client has taken off its list is forgotten.
     pub(super) fn change_subscription(
         &mut self,
         claim: &Claim,
@@ -130,11 +131,13 @@ impl Registry {
     ) -> CommandOutcome {
         let before = self.sessions.get(&claim.id).cloned();
         let outcome = self.change_session(claim, change);
-        if let CommandOutcome::SessionChanged(after) = &outcome
-            && let Some(before) = before
-            && before.spec.options.selector != after.spec.options.selector
-        {
-            self.former_subscriptions.insert(&before);
+        let (Some(before), CommandOutcome::SessionChanged(after)) = (before, &outcome) else {
+            return outcome;
+        };
+        match (&before.spec.options.selector, &after.spec.options.selector) {
+            (Some(TopicSelector::Names(_)), Some(TopicSelector::Names(_))) => {}
+            (old, new) if old == new => {}
+            _ => self.former_subscriptions.insert(&before),
         }
         outcome
     }

@@ -12,7 +12,7 @@
 //! | otherwise | none |
 //!
 //! A *reader* is a session, or the subscription that the registry has kept of an earlier one. A group
-//! with commits has none after the restart of a node whose registry is only in memory.
+//! with commits has none if the registry was only in memory, was imported, or has reached its limit.
 //!
 //! Only the commits of sessions count, because a session with `latest` commits where each partition
 //! starts. Other clients may have no commit in an old partition.

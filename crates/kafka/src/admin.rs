@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::metadata::Metadata;
 use sluice_runtime::Deadline;
 use sluice_types::{
     GroupId, KafkaIdentity, Offset, Offsets, Partition, PartitionMap, Partitions, Timestamp,
@@ -92,6 +93,57 @@ pub struct Admin<'a> {
     pub deadline: Deadline,
 }
 
+/// Returns the brokers and one topic, without the cluster's id.
+fn metadata_of_topic(
+    cluster: &KafkaCluster,
+    name: TopicName,
+    deadline: Deadline,
+) -> Result<ClusterMetadata, Error> {
+    let mut metadata = cluster.topics_metadata(&BTreeSet::from([&name]), deadline)?;
+    let Some(topic) = metadata.topics.pop() else {
+        return Err(Error::TopicNotFound(vec![name]));
+    };
+    if topic.partitions.is_empty() {
+        return Err(match topic.error {
+            Some(code @ Code::TopicAuthorizationFailed) => code_to_error(code),
+            _ => Error::TopicNotFound(vec![name]),
+        });
+    }
+    Ok(ClusterMetadata {
+        cluster_id: String::new(),
+        brokers: metadata.brokers,
+        topics: BTreeMap::from([(name, topic.partitions)]),
+    })
+}
+
+/// Returns the brokers and the topics that have partitions, without the cluster's id.
+fn copy_metadata(metadata: &Metadata) -> ClusterMetadata {
+    let brokers = metadata.brokers().iter().map(|broker| BrokerMetadata {
+        id: broker.id(),
+        host: broker.host().to_owned(),
+        port: broker.port(),
+    });
+    let topics = metadata.topics().iter().filter_map(|topic| {
+        let partitions = topic.partitions().iter().filter_map(|partition| {
+            Some(PartitionMetadata {
+                partition: Partition::new(partition.id()).ok()?,
+                leader: Some(partition.leader()).filter(|id| *id >= 0),
+                replicas: partition.replicas().to_vec(),
+                in_sync_replicas: partition.isr().to_vec(),
+            })
+        });
+        let mut partitions: Vec<_> = partitions.collect();
+        partitions.sort_by_key(|it| it.partition);
+        let name = topic.name().parse().ok()?;
+        (!partitions.is_empty()).then_some((name, partitions))
+    });
+    ClusterMetadata {
+        cluster_id: String::new(),
+        brokers: brokers.collect(),
+        topics: topics.collect(),
+    }
+}
+
 impl Admin<'_> {
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -117,51 +169,20 @@ impl Admin<'_> {
     /// If Kafka refuses the request, or does not respond in time.
     pub async fn metadata(&self, scope: MetadataScope) -> Result<ClusterMetadata, Error> {
         self.run(move |cluster, deadline| {
-            let asked = match &scope {
-                // librdkafka cannot ask for no topic.
-                MetadataScope::NoTopics => Some("__consumer_offsets"),
-                MetadataScope::Topic(topic) => Some(topic.as_str()),
-                MetadataScope::AllTopics => None,
-            };
-            let metadata = cluster.fetch_metadata(asked, deadline)?;
-            let brokers = metadata.brokers().iter().map(|broker| BrokerMetadata {
-                id: broker.id(),
-                host: broker.host().to_owned(),
-                port: broker.port(),
-            });
-            let mut brokers: Vec<_> = brokers.collect();
-            brokers.sort_by_key(|broker| broker.id);
-            let topics = metadata.topics().iter().filter_map(|topic| {
-                let partitions = topic.partitions().iter().filter_map(|partition| {
-                    Some(PartitionMetadata {
-                        partition: Partition::new(partition.id()).ok()?,
-                        leader: Some(partition.leader()).filter(|id| *id >= 0),
-                        replicas: partition.replicas().to_vec(),
-                        in_sync_replicas: partition.isr().to_vec(),
-                    })
-                });
-                let mut partitions: Vec<_> = partitions.collect();
-                partitions.sort_by_key(|it| it.partition);
-                let name = topic.name().parse().ok()?;
-                (!partitions.is_empty()).then_some((name, partitions))
-            });
-            let mut topics: BTreeMap<_, _> = topics.collect();
-            match scope {
-                MetadataScope::NoTopics => topics.clear(),
-                MetadataScope::Topic(topic) if topics.is_empty() => {
-                    let error = metadata.topics().first().and_then(|it| it.error());
-                    return Err(match error.map(Code::from) {
-                        Some(code @ Code::TopicAuthorizationFailed) => code_to_error(code),
-                        _ => Error::TopicNotFound(vec![topic]),
-                    });
+            let mut metadata = match scope {
+                MetadataScope::Topic(topic) => metadata_of_topic(cluster, topic, deadline)?,
+                MetadataScope::AllTopics => copy_metadata(&cluster.fetch_metadata(None, deadline)?),
+                MetadataScope::NoTopics => {
+                    // librdkafka cannot ask for no topic.
+                    let fetched = cluster.fetch_metadata(Some("__consumer_offsets"), deadline)?;
+                    let mut metadata = copy_metadata(&fetched);
+                    metadata.topics.clear();
+                    metadata
                 }
-                MetadataScope::Topic(_) | MetadataScope::AllTopics => {}
-            }
-            Ok(ClusterMetadata {
-                cluster_id: ffi::cluster_id(cluster.native(), deadline.remaining()),
-                brokers,
-                topics,
-            })
+            };
+            metadata.cluster_id = ffi::cluster_id(cluster.native(), deadline.remaining());
+            metadata.brokers.sort_by_key(|broker| broker.id);
+            Ok(metadata)
         })
         .await
     }

@@ -210,9 +210,7 @@ impl KafkaCluster {
         let mut described = BTreeMap::new();
         let mut asked = BTreeSet::from_iter(topics);
         while !asked.is_empty() {
-            let request = |wait| ffi::topics_metadata(self.native(), &asked, wait);
-            let metadata = self.ask_any_broker(deadline, request)?;
-            self.note_brokers(metadata.addresses);
+            let metadata = self.topics_metadata(&asked, deadline)?;
             let mut without_leaders = BTreeSet::new();
             for topic in metadata.topics {
                 match topic.error {
@@ -280,10 +278,26 @@ impl KafkaCluster {
         }
     }
 
-    /// Fetches the metadata of one topic, or of all topics.
+    /// Fetches the metadata of these topics, of which there is at least one.
+    pub(crate) fn topics_metadata(
+        &self,
+        topics: &BTreeSet<&TopicName>,
+        deadline: Deadline,
+    ) -> Result<ffi::TopicsMetadata, Error> {
+        let request = |wait| ffi::topics_metadata(self.native(), topics, wait);
+        let metadata = self.ask_any_broker(deadline, request)?;
+        let brokers = metadata.brokers.iter();
+        let addresses = brokers.map(|it| known_brokers::join_address(&it.host, it.port));
+        self.note_brokers(addresses.collect());
+        Ok(metadata)
+    }
+
+    /// Fetches the metadata of one internal topic, or of all topics. librdkafka keeps a topic that is
+    /// named here until the client is closed, so all others need
+    /// [`topics_metadata`](Self::topics_metadata).
     pub(crate) fn fetch_metadata(
         &self,
-        topic: Option<&str>,
+        topic: Option<&'static str>,
         deadline: Deadline,
     ) -> Result<Metadata, Error> {
         let request = |wait| self.client.fetch_metadata(topic, wait);

@@ -44,3 +44,63 @@ impl DeletedTopics {
         self.are_too_many.load(Ordering::Relaxed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::statistics::{Partition, Topic};
+
+    use super::*;
+
+    fn statistics(existing: usize, deleted: usize) -> Statistics {
+        let mut statistics = Statistics::default();
+        for number in 0..existing + deleted {
+            let partitions: &[i32] = if number < existing { &[-1, 0] } else { &[-1] };
+            let mut topic = Topic::default();
+            for &partition in partitions {
+                let state = Partition {
+                    partition,
+                    leader: if partition < 0 { -1 } else { 1 },
+                    ..Partition::default()
+                };
+                topic.partitions.insert(partition, state);
+            }
+            statistics.topics.insert(number.to_string(), topic);
+        }
+        statistics
+    }
+
+    #[test]
+    fn deleted_topics_are_too_many_if_they_exceed_the_tolerated_and_the_existing_ones() {
+        let topics = DeletedTopics::default();
+        assert!(!topics.are_too_many());
+        for (existing, deleted, expected) in [
+            (1, ALWAYS_TOLERATED, false),
+            (1, ALWAYS_TOLERATED + 1, true),
+            (100, 100, false),
+            (100, 101, true),
+        ] {
+            topics.count(&statistics(existing, deleted));
+            assert_eq!(topics.are_too_many(), expected, "{existing}, {deleted}");
+        }
+    }
+
+    #[test]
+    fn a_producer_is_kept_while_it_has_records_for_a_partition_without_a_leader() {
+        let topics = DeletedTopics::default();
+        for (partition, leader, records, expected) in [
+            (0, -1, 1, false),
+            (0, -1, 0, true),
+            (0, 1, 1, true),
+            (-1, -1, 1, true),
+        ] {
+            let mut statistics = statistics(1, 100);
+            let existing = statistics.topics.get_mut("0").unwrap();
+            let state = existing.partitions.get_mut(&partition).unwrap();
+            state.leader = leader;
+            state.msgq_cnt = records;
+            topics.count(&statistics);
+            let case = format!("partition {partition}, leader {leader}, {records} records");
+            assert_eq!(topics.are_too_many(), expected, "{case}");
+        }
+    }
+}

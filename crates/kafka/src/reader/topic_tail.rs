@@ -30,9 +30,11 @@ use crate::{Error, Kafka};
 const MAX_CONCURRENT_READS: usize = 8;
 /// How long a request waits for one of these places, and for free memory.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many idle Kafka consumers are kept for the next request, and for how long.
+/// How many idle Kafka consumers are kept for the next request.
 const MAX_IDLE_READERS: usize = 2;
-const IDLE_READER_TTL: Duration = Duration::from_secs(10);
+/// How long after its creation a Kafka consumer is used again. librdkafka keeps every topic that it
+/// has read, and its events pile up in a consumer that is not polled.
+const READER_LIFETIME: Duration = Duration::from_secs(10);
 /// The maximum number of bytes in a response, and in the keys and values that it contains.
 const MAX_RESPONSE_BYTES: u64 = 16 * 1024 * 1024;
 /// How many offsets of a partition are read first, at least.
@@ -52,12 +54,12 @@ struct TopicTailInner {
     read_permits: Arc<Semaphore>,
     /// The limit that keeps one principal from taking all permits. Each read counts as one byte.
     read_shares: ResponseBudget,
-    idle_readers: Mutex<Vec<IdleReader>>,
+    idle_readers: Mutex<Vec<ReusableReader>>,
 }
 
-/// A Kafka consumer that waits for the next request with the same login.
-struct IdleReader {
-    since: Instant,
+/// A Kafka consumer that can serve further requests with the same login.
+struct ReusableReader {
+    expires_at: Instant,
     reader: PartitionReader,
 }
 
@@ -77,13 +79,21 @@ pub trait TailWriter: Send + 'static {
         records: &[RecordRef<'_>],
         payloads: PayloadWriter<'_>,
         max_bytes: u64,
-    ) -> Vec<u8>;
+    ) -> TailBody;
+}
+
+/// What a [`TailWriter`] has written.
+#[derive(Debug, Default)]
+pub struct TailBody {
+    pub bytes: Vec<u8>,
+    pub record_count: usize,
 }
 
 /// The newest records of a topic, as a response for the client.
 #[derive(Debug)]
 pub struct TailRecords {
     pub body: Bytes,
+    pub record_count: usize,
     /// The memory that the response uses in the node's budget. Drop it when the client has received
     /// the response.
     pub held: [HeldBytes; 2],
@@ -240,36 +250,34 @@ impl TopicTail {
         });
         let encoded = timeout_at(deadline.instant(), encoding).await;
         let (body, _reserved) = encoded.map_err(|_| Error::LimitReached(Limit::Conversions))??;
-        let bytes = body.len() as u64;
+        let bytes = body.bytes.len() as u64;
         let held = budgets.each_ref().map(|budget| budget.hold(bytes));
         drop(reading_holds);
         Ok(TailRecords {
-            body: body.into(),
+            body: body.bytes.into(),
+            record_count: body.record_count,
             held,
             is_partial,
         })
     }
 
-    /// Keeps a Kafka consumer for the next request, but only for a short time: librdkafka's events
-    /// pile up in a consumer that is not polled.
-    fn keep_reader(&self, reader: PartitionReader) {
+    /// Keeps a Kafka consumer for the next request, until it expires.
+    fn keep_reader(&self, reader: ReusableReader) {
+        let expires_at = reader.expires_at;
         let mut idle = self.0.idle_readers.lock();
-        if idle.len() >= MAX_IDLE_READERS {
+        if idle.len() >= MAX_IDLE_READERS || expires_at <= Instant::now() {
             return;
         }
-        idle.push(IdleReader {
-            since: Instant::now(),
-            reader,
-        });
+        idle.push(reader);
         drop(idle);
         let kept = Arc::downgrade(&self.0);
         tokio::spawn(async move {
-            tokio::time::sleep(IDLE_READER_TTL).await;
+            tokio::time::sleep_until(expires_at).await;
             if let Some(inner) = kept.upgrade() {
                 inner
                     .idle_readers
                     .lock()
-                    .retain(|idle| idle.since.elapsed() < IDLE_READER_TTL);
+                    .retain(|idle| idle.expires_at > expires_at);
             }
         });
     }
@@ -298,9 +306,9 @@ struct TailRead {
 
 impl TailRead {
     /// Returns a Kafka consumer that can be used again, and the newest records.
-    fn run(self) -> Result<(Option<PartitionReader>, NewestRecords), Error> {
+    fn run(self) -> Result<(Option<ReusableReader>, NewestRecords), Error> {
         let mut tails = self.open_tails()?;
-        let mut reader = None;
+        let mut reader: Option<ReusableReader> = None;
         let mut schemas = KnownSchemas::default();
         let search_time = MAX_SEARCH_TIME.min(self.deadline.remaining() / 2);
         let search_end = (!self.filter.is_empty()).then(|| Deadline::after(search_time));
@@ -322,8 +330,8 @@ impl TailRead {
                     // matches.
                     let search_end = search_end.filter(|_| reader.is_some());
                     let reader = match &mut reader {
-                        Some(reader) => reader,
-                        none => none.insert(self.take_reader()?),
+                        Some(taken) => &mut taken.reader,
+                        none => &mut none.insert(self.take_reader()?).reader,
                     };
                     self.read_further(reader, &mut tails, &unread, &mut schemas, search_end)?;
                     if is_over(search_end) {
@@ -373,21 +381,25 @@ impl TailRead {
             .collect())
     }
 
-    fn take_reader(&self) -> Result<PartitionReader, Error> {
+    fn take_reader(&self) -> Result<ReusableReader, Error> {
         let login = self.account.login();
         let mut idle = self.inner.idle_readers.lock();
-        let is_own = |idle: &IdleReader| idle.reader.login == login;
+        let is_own = |idle: &ReusableReader| idle.reader.login == login;
         if let Some(index) = idle.iter().position(is_own) {
-            return Ok(idle.swap_remove(index).reader);
+            return Ok(idle.swap_remove(index));
         }
         drop(idle);
-        PartitionReader::create(
+        let reader = PartitionReader::create(
             &self.inner.kafka.config,
             &login,
             self.inner.kafka.closer.clone(),
             &[],
             Headroom::NEW,
-        )
+        )?;
+        Ok(ReusableReader {
+            expires_at: Instant::now() + READER_LIFETIME,
+            reader,
+        })
     }
 
     /// Reads some of the partitions further back.

@@ -13,8 +13,7 @@ use sluice_types::{Partition, TopicName};
 
 use super::conversion::{copy_text, error_code};
 use super::writer_offsets::{c_string, millis};
-use crate::admin::PartitionMetadata;
-use crate::client::known_brokers::join_address;
+use crate::admin::{BrokerMetadata, PartitionMetadata};
 
 unsafe extern "C" {
     /// Defined in `crates/librdkafka/request.c`.
@@ -39,8 +38,7 @@ pub(crate) fn request_missing_metadata<C: ClientContext>(client: &Client<C>) {
 /// Kafka's response to a `Metadata` request that names its topics.
 #[derive(Default)]
 pub(crate) struct TopicsMetadata {
-    /// The `host:port` of each broker.
-    pub addresses: Vec<String>,
+    pub brokers: Vec<BrokerMetadata>,
     pub topics: Vec<TopicMetadata>,
 }
 
@@ -94,7 +92,11 @@ unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
     // SAFETY: its arrays have as many items as it says. Its texts are null or NUL-terminated.
     unsafe {
         let brokers = array(metadata.brokers, metadata.broker_cnt).iter();
-        let addresses = brokers.map(|broker| join_address(&copy_text(broker.host), broker.port));
+        let brokers = brokers.map(|broker| BrokerMetadata {
+            id: broker.id,
+            host: copy_text(broker.host),
+            port: broker.port,
+        });
         let copy_partition = |partition: &sys::rd_kafka_metadata_partition| {
             Some(PartitionMetadata {
                 partition: Partition::new(partition.id).ok()?,
@@ -113,7 +115,7 @@ unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
         };
         let topics = array(metadata.topics, metadata.topic_cnt).iter();
         TopicsMetadata {
-            addresses: addresses.collect(),
+            brokers: brokers.collect(),
             topics: topics.filter_map(copy_topic).collect(),
         }
     }

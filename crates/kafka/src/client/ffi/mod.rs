@@ -50,7 +50,7 @@ pub(crate) use client::{
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
 pub(crate) use memory_file::MemoryFile;
-pub(crate) use metadata::{request_missing_metadata, topics_metadata};
+pub(crate) use metadata::{TopicsMetadata, request_missing_metadata, topics_metadata};
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub(crate) use record_queue::{

@@ -53,6 +53,30 @@ impl TestKafka {
         for (key, value) in settings {
             new = new.set(key, value);
         }
+        self.create(new).await
+    }
+
+    /// Creates a topic like [`create_topic`](Self::create_topic), with the replicas of each partition
+    /// on these brokers. The first one leads.
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn create_topic_on(
+        &self,
+        topic: &str,
+        partitions: i32,
+        brokers: &[&Broker],
+    ) -> Result<(), Error> {
+        let replicas = Vec::from_iter(brokers.iter().map(|broker| broker.id() as i32));
+        let assignment = vec![replicas.as_slice(); partitions as usize];
+        let replication = TopicReplication::Variable(&assignment);
+        self.create(NewTopic::new(topic, partitions, replication))
+            .await
+    }
+
+    async fn create(&self, new: NewTopic<'_>) -> Result<(), Error> {
+        let topic = new.name;
+        let partitions = new.num_partitions;
         let what = format!("create topic {topic}");
         let responses = self.admin().create_topics(&[new], &admin_options()).await;
         check_results(&what, responses)?;

@@ -226,11 +226,12 @@ async fn a_new_certificate_and_a_new_ca_replace_all_clients_and_no_request_fails
     let cas = ca.certificate() + &TestCa::new().certificate();
     fs::write(files.path("ca.crt"), cas).unwrap();
     files.replace(&ca.issue_until(LATE_EXPIRY));
-    eventually(DEADLINE, "the session has a new client", async || {
+    eventually(DEADLINE, "the old certificate can be revoked", async || {
         load.round().await;
-        epoch().await != first_epoch
+        node.log_contains("all sessions use the new certificates for kafka")
     })
     .await;
+    assert_ne!(epoch().await, first_epoch);
     wait_for_expiry(&node.admin(), "node", LATE_EXPIRY).await;
     load.round().await;
 }

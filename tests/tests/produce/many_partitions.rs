@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::certificates::{PortFiles, TestCa};
 use sluice_tests::kafka::{
-    AclOperation, ApiKey, HeldRequest, ProduceResponseData, Resource, RewritingProxy,
+    AclOperation, ApiKey, Broker, HeldRequest, ProduceResponseData, Resource, RewritingProxy,
 };
 use sluice_tests::{
     ApiResponse, SeededRng, TestKafka, TestNode, TestNodeBuilder, eventually, unique,
@@ -72,6 +72,18 @@ impl<'a> TrackedTopic<'a> {
         let name = unique(prefix);
         let settings = [("cleanup.policy", "compact")];
         let created = kafka.create_topic_with(&name, PARTITIONS, &settings);
+        created.await.unwrap();
+        Self {
+            kafka,
+            name,
+            results: RefCell::default(),
+        }
+    }
+
+    /// Creates a topic whose leader is the first of these brokers. It is not compacted.
+    async fn create_on(kafka: &'a TestKafka, prefix: &str, brokers: &[&Broker]) -> Self {
+        let name = unique(prefix);
+        let created = kafka.create_topic_on(&name, PARTITIONS, brokers);
         created.await.unwrap();
         Self {
             kafka,
@@ -512,4 +524,46 @@ async fn writes_to_many_partitions_continue_over_tls_and_through_reauthenticatio
         topic.check(&node).await;
     });
     join_all(writing).await;
+}
+
+#[tokio::test]
+#[ignore = "starts two brokers: make soak"]
+async fn a_frozen_follower_of_one_topic_does_not_stop_the_writes_to_another() {
+    // A write can wait for two responses of 5 s each. The rest is for a busy machine.
+    let max_wait = Duration::from_secs(14);
+    // The follower stays in sync, so the leader waits for it until the end of the test.
+    let kafka = TestKafka::builder()
+        .brokers(2)
+        .single_controller()
+        .property("broker.session.timeout.ms", 300_000)
+        .property("replica.lag.time.max.ms", 300_000);
+    let kafka = kafka.start().await;
+    let leader = &kafka.brokers()[0];
+    let follower = &kafka.brokers()[1];
+    let stuck = TrackedTopic::create_on(&kafka, "stuck", &[leader, follower]).await;
+    let healthy = TrackedTopic::create_on(&kafka, "healthy", &[leader]).await;
+    let node = TestNode::builder().kafka(&kafka);
+    let node = node.env("SLUICE_KAFKA__PRODUCER__DELIVERY_TIMEOUT_MS", 120_000);
+    let node = node.start().await;
+    let records = Record::for_each_partition(0);
+    stuck.write_all(&node, &records).await;
+    healthy.write_all(&node, &records).await;
+
+    follower.freeze();
+    let writing_to_healthy = async {
+        wait_until_queued(&node, records.len()).await;
+        for _ in 0..3 {
+            let began = Instant::now();
+            assert_all_written(&healthy.write(&node, &records, max_wait).await);
+            println!("confirmed after {:.1?}", began.elapsed());
+        }
+        // The records of the other topic have waited all the time.
+        wait_until_queued(&node, records.len()).await;
+        follower.unfreeze();
+    };
+    let writing_to_stuck = stuck.write(&node, &records, REQUEST_TIMEOUT);
+    tokio::join!(writing_to_stuck, writing_to_healthy);
+
+    stuck.check(&node).await;
+    healthy.check(&node).await;
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use kacrab_protocol::generated::{FetchResponseData, MetadataResponseData};
 use serde_json::json;
 use sluice_tests::kafka::{RewritingProxy, TestRecord};
@@ -56,13 +56,17 @@ async fn kafka_is_asked_about_all_topics_of_a_queue_together() {
     assert!(single_responses < COUNT, "{single_responses}");
 }
 
-#[tokio::test]
-async fn a_search_fetches_many_partitions_together() {
-    let topic = TestTopic::create(COUNT as i32).await;
+/// Finishes a job in each of the [`COUNT`] partitions of these topics, and searches for the jobs.
+async fn expect_searches_with_few_fetches(topics: &[TestTopic]) {
+    let partitions = (COUNT / topics.len()) as i32;
     let record = |partition| TestRecord::value("v").key("k").partition(partition);
-    topic.produce((0..COUNT as i32).map(record)).await;
-    let ProxiedNode { proxy, node } = ProxiedNode::start(topic.kafka()).await;
-    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    let writing = topics
+        .iter()
+        .map(|it| it.produce((0..partitions).map(record)));
+    join_all(writing).await;
+    let ProxiedNode { proxy, node } = ProxiedNode::start(topics[0].kafka()).await;
+    let names = Vec::from_iter(topics.iter().map(TestTopic::name));
+    let queue = TestQueue::new(&node.client(), &names);
     queue
         .ack(&queue.receive_count(COUNT, json!({})).await)
         .await;
@@ -77,8 +81,25 @@ async fn a_search_fetches_many_partitions_together() {
     });
 
     let found = queue.get("messages?key=k").await.expect(200);
-
     assert_eq!(found["messages"].as_array().unwrap().len(), COUNT);
-    let fetches = fetches.load(Ordering::Relaxed);
-    assert!(fetches < COUNT / 2, "{fetches}");
+    let of_lookup = fetches.swap(0, Ordering::Relaxed);
+    assert!(of_lookup < COUNT / 2, "{of_lookup}");
+
+    let preview = json!({"from": 0, "key": "k", "dry_run": true});
+    let preview = queue.post("replay", preview).await.expect(200);
+    assert_eq!(preview["matching"], COUNT);
+    let of_preview = fetches.load(Ordering::Relaxed);
+    assert!(of_preview < COUNT / 2, "{of_preview}");
+}
+
+#[tokio::test]
+async fn a_search_fetches_many_partitions_together() {
+    let topic = TestTopic::create(COUNT as i32).await;
+    expect_searches_with_few_fetches(&[topic]).await;
+}
+
+#[tokio::test]
+async fn a_search_fetches_many_topics_together() {
+    let topics = join_all((0..COUNT).map(|_| TestTopic::create(1))).await;
+    expect_searches_with_few_fetches(&topics).await;
 }

@@ -22,16 +22,35 @@ impl Ownership {
         let renewing = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                let outdated = self.core.host.sessions.with_outdated_certificates();
-                futures::stream::iter(outdated)
-                    .for_each_concurrent(MAX_CONCURRENT_SESSIONS, |running| self.reopen(running))
-                    .await;
+                self.reopen_outdated().await;
             }
         };
         tokio::select! {
             () = renewing => {}
             () = self.core.wait_until_stopped() => {}
         }
+    }
+
+    /// Returns when no session has a replaced certificate. The log tells operators when they can
+    /// revoke it.
+    async fn reopen_outdated(&self) {
+        let sessions = &self.core.host.sessions;
+        let mut outdated = sessions.with_outdated_certificates();
+        if outdated.is_empty() {
+            return;
+        }
+        tracing::info!(
+            sessions = outdated.len(),
+            "reopening sessions with new certificates for kafka"
+        );
+        while !outdated.is_empty() {
+            futures::stream::iter(outdated)
+                .for_each_concurrent(MAX_CONCURRENT_SESSIONS, |running| self.reopen(running))
+                .await;
+            sleep(CHECK_INTERVAL).await;
+            outdated = sessions.with_outdated_certificates();
+        }
+        tracing::info!("all sessions use the new certificates for kafka");
     }
 
     /// If this fails, the next check finds the session again.

@@ -141,3 +141,26 @@ fn read_value(path: &Path) -> Result<String, String> {
         .map_err(|_| format!("{} is not UTF-8", path.display()))?;
     Ok(text.trim_end_matches(['\n', '\r']).to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_keystore_or_revocation_list_gives_other_credentials() {
+        for property in ["ssl.keystore.location", "ssl.crl.location"] {
+            let file = MemoryFile::create(b"\xffold").unwrap();
+            let config = Config {
+                properties: [(property.to_owned(), file.path())].into(),
+                ..Config::default()
+            };
+            let old = NodeCredentials::read(&config).unwrap();
+            assert_eq!(NodeCredentials::read(&config).unwrap(), old);
+
+            fs::write(file.path(), b"\xffnew").unwrap();
+            let new = NodeCredentials::read(&config).unwrap();
+            assert_ne!(new, old, "{property}");
+            assert!(!new.has_same_tls_files(&old), "{property}");
+        }
+    }
+}

@@ -81,7 +81,7 @@ pub enum Commit {
     /// These offsets, each that of the next record to read.
     Offsets(Offsets),
     /// Like `Offsets`, but ignores partitions that the session does not hold, offsets that an
-    /// operator has moved the group past, and stale ones beyond the log. So only other offsets that may
+    /// operator's reset has skipped, and stale ones beyond the log. So only other offsets that may
     /// be stale are reported as not assigned.
     Held(Offsets),
     /// Like `Held`, for offsets to which an API has added 1. Some clients add 1 themselves.

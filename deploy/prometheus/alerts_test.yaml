@@ -25,6 +25,20 @@ tests:
               description: The overview of the console has the details, and so has GET /api/alerts on the admin port.
               runbook: docs/operate/runbook.md#no_workers
 
+  - name: SluiceAlert names the principal of a group
+    interval: 1m
+    input_series:
+      - {series: 'sluice_alert{job="sluice",kind="hanging",severity="warning",group="g",principal="billing"}', values: '1x9'}
+    alert_rule_test:
+      - alertname: SluiceAlert
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: sluice, kind: hanging, severity: warning, group: g, principal: billing}
+            exp_annotations:
+              summary: Sluice reports hanging for group g of billing
+              description: The overview of the console has the details, and so has GET /api/alerts on the admin port.
+              runbook: docs/operate/runbook.md#hanging
+
   - name: SluiceAlert continues through a short gap, and ends later
     interval: 1m
     input_series:

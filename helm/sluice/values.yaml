@@ -100,12 +100,10 @@ access:
   existingSecret: ""
   existingConfigMap: ""
   key: access.toml
-  # Secrets of the Kafka users in the access file, such as those of Strimzi's KafkaUsers. The password of
-  # the Secret `billing` is in the file /etc/sluice/kafka-users/billing/password.
-  kafkaUserSecrets: []
-  # Secrets for the signatures of webhooks. The key `secret` of the Secret `github` is in the file
-  # /etc/sluice/webhooks/github/secret.
-  webhookSecrets: []
+  # One Secret with the files that the access file names: the passwords and certificates of Kafka users, and the
+  # secrets of webhooks. Its key `billing` is the file /etc/sluice/credentials/billing. You can create it and add
+  # keys later, which restarts no node. Default: the name of the StatefulSet, followed by -credentials.
+  credentialsSecret: ""
   # Whether the pods get the token of their own service account. They need it if the access file accepts
   # the tokens of this Kubernetes cluster with a `token_file`. A change restarts the nodes.
   serviceAccountToken: false

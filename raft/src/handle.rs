@@ -1,5 +1,6 @@
 //! Reads and changes the registry for a node.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,6 +125,17 @@ impl RegistryHandle {
         let registry = self.inner.replica.read();
         let sessions = registry.sessions_after(after).filter(is_listed);
         sessions.take(limit).cloned().collect()
+    }
+
+    /// Returns the sessions of a group by their `group.instance.id`, including those being deleted,
+    /// from this node's replica.
+    pub fn sessions_by_instance_id(&self, group: &GroupId) -> BTreeMap<String, ConsumerId> {
+        let registry = self.inner.replica.read();
+        registry
+            .sessions_after(None)
+            .filter(|session| session.spec.group_id == *group)
+            .map(|session| (session.id.group_instance_id(), session.id.clone()))
+            .collect()
     }
 
     /// Returns the sessions of a node, including those being deleted, from this node's replica.

@@ -55,7 +55,7 @@ def check(harness, clients, page, keys, markup):
 
     produce(*["old"] * COMMITTED, "4711", "4711")
     offsets = {"offsets": {"bills": {"0": COMMITTED}}, "create": True}
-    commit = lambda: live.request("POST", f"{url}/groups/bills/seek", offsets, headers)[1].get("complete")
+    commit = lambda: live.request("POST", f"{url}/groups/bills/reset-offsets", offsets, headers)[1].get("complete")
     live.wait("the group has its offset", commit, 90)
     take_over(page)
     worker = Worker(clients, "billing-1")

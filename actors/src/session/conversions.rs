@@ -12,7 +12,7 @@ use sluice_runtime::work::{Allowance, Stop};
 use sluice_runtime::{BlockingError, HeldBytes};
 use sluice_types::{Offset, RecordRef};
 
-use super::filler::{Encoding, Selected};
+use super::encoding::{Encoding, Selected};
 use super::setup::Setup;
 use crate::PollRequest;
 

@@ -12,6 +12,15 @@ use crate::{EndReason, SessionEnd};
 /// `None` if the node requested the end.
 pub(crate) type OnEnd = Box<dyn FnOnce(Option<&EndReason>) + Send>;
 
+/// Why a session has begun to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EndCause {
+    /// The node has asked for it.
+    Requested,
+    /// Its client has sent no request for too long.
+    Expired,
+}
+
 /// A guard that reports the end of a session when it is dropped together with the actor.
 pub(crate) struct EndGuard {
     claim: Claim,

@@ -4,13 +4,14 @@
 //! Records that do not match the session's filter count as offsets without a record, like
 //! transaction markers. So cursors and commits move past them, also in a response without records.
 
-use sluice_formats::{DetachedRecord, PayloadWriter, SchemaId};
+use sluice_formats::{DetachedRecord, SchemaId};
 use sluice_kafka::member::DrainControl;
 use sluice_runtime::work::{Allowance, Stop};
-use sluice_types::{ReadFilter, RecordRef};
+use sluice_types::RecordRef;
 
 use super::conversions::Conversions;
-use super::response::{ChunkPool, ResponseBuilder, ResponseWriter};
+use super::encoding::{Encoding, Selected};
+use super::response::{ChunkPool, ResponseBuilder};
 
 /// Most bytes of memory of the records that a filter discards in one turn. Timers and the other
 /// sessions of the thread run between two turns.
@@ -23,9 +24,6 @@ const MAX_UNMETERED_BYTES: u64 = 16 * 1024;
 /// Most records of a partition in a row while others wait. Small polls have shorter turns, which
 /// take a little more time per record.
 const MAX_QUANTUM: usize = 16;
-
-/// Whether a record matches the filter, or the schema that it lacks.
-pub(super) type Selected = Result<bool, SchemaId>;
 
 /// The limits of one response. Its first record may exceed those in bytes.
 #[derive(Clone, Copy)]
@@ -40,38 +38,6 @@ impl ResponseLimits {
     /// Returns how many records a partition may add before the next one has its turn.
     pub(super) fn quantum(self) -> usize {
         (self.records / MAX_QUANTUM).clamp(1, MAX_QUANTUM)
-    }
-}
-
-/// The rules by which records are selected and written.
-#[derive(Clone, Copy)]
-pub(super) struct Encoding<'a> {
-    pub(super) writer: &'a dyn ResponseWriter,
-    pub(super) payloads: PayloadWriter<'a>,
-    pub(super) filter: &'a ReadFilter,
-}
-
-impl Encoding<'_> {
-    /// Appends a record with this index in its response, if it matches the filter.
-    pub(super) fn write_selected(
-        self,
-        allowance: &mut Allowance,
-        body: &mut Vec<u8>,
-        index: usize,
-        record: &RecordRef<'_>,
-    ) -> Result<Selected, Stop> {
-        allowance.append(body, |body| {
-            let selected = self.payloads.select(record, self.filter);
-            if selected == Ok(true) {
-                self.writer.write_record(body, index, record, self.payloads);
-            }
-            selected
-        })
-    }
-
-    /// Returns whether the work for a record is proportional to its size.
-    fn is_linear(self) -> bool {
-        self.filter.is_empty() && !self.payloads.format.needs_schemas()
     }
 }
 
@@ -209,9 +175,9 @@ impl<'a> Filler<'a> {
 #[cfg(test)]
 mod tests {
     use DrainControl::{Stop, Take, TakeLast};
-    use sluice_formats::{KnownSchemas, MessageFormat};
+    use sluice_formats::{KnownSchemas, MessageFormat, PayloadWriter};
     use sluice_runtime::BlockingPool;
-    use sluice_types::{Format, Offset, RecordHeaders};
+    use sluice_types::{Format, Offset, ReadFilter, RecordHeaders};
 
     use super::*;
     use crate::session::tests::{TestWriter, poll};

@@ -10,8 +10,9 @@
 //!     phase          prefetch       one at a time:     timers          reporter
 //!     polls          filler         assignment,        access_check
 //!     readiness      schemas        commit, seek,      partition_check
-//!                    conversions    handover, …        lease
+//!     reply          conversions    handover, …        lease
 //!                    response, pace
+//!                    encoding
 //!                    deliveries
 //! ```
 //!
@@ -22,6 +23,7 @@ mod access_check;
 mod actor;
 mod conversions;
 mod deliveries;
+mod encoding;
 mod end_guard;
 mod filler;
 mod lease;
@@ -33,6 +35,7 @@ mod phase;
 mod polls;
 mod prefetch;
 mod readiness;
+mod reply;
 mod reporter;
 mod response;
 mod schemas;
@@ -45,11 +48,12 @@ mod tests;
 pub(crate) use actor::SessionActor;
 pub use deliveries::DeliveryAck;
 pub(crate) use end_guard::{EndGuard, OnEnd};
-pub(crate) use mailbox::{SessionReply, SessionRequest};
+pub(crate) use mailbox::SessionRequest;
 pub(crate) use operations::ClientOp;
 pub(crate) use operations::commit::ClientCommit;
 pub use operations::ending::GroupMembershipOperation;
 pub(crate) use operations::ending::{EndOp, EndStep, FinishReason};
+pub(crate) use reply::SessionReply;
 pub(crate) use response::ChunkPool;
 pub use response::{MinResponse, ResponseSummary, ResponseWriter};
 pub(crate) use setup::Environment;

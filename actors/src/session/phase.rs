@@ -31,10 +31,12 @@ use sluice_kafka::Error;
 use sluice_kafka::member::RequestQueue;
 use tokio::time::Instant;
 
-use super::mailbox::{SessionReply, SessionRequest};
+use super::end_guard::EndCause;
+use super::mailbox::SessionRequest;
 use super::operations::ClientOp;
 use super::operations::ending::EndOp;
 use super::operations::handover::QueuedHandover;
+use super::reply::SessionReply;
 use crate::{ReadySession, SessionError};
 
 /// Whether a session serves its client, moves to another node, or ends.
@@ -63,15 +65,6 @@ pub(super) struct EndingPhase {
     since: Instant,
     cause: EndCause,
     ops: VecDeque<EndOp>,
-}
-
-/// Why a session has begun to end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EndCause {
-    /// The node has asked for it.
-    Requested,
-    /// Its client has sent no request for too long.
-    Expired,
 }
 
 impl Default for SessionPhase {

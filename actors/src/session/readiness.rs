@@ -4,7 +4,7 @@ use sluice_kafka::Error;
 use sluice_kafka::member::AssignmentStatus;
 
 use super::Member;
-use super::mailbox::SessionReply;
+use super::reply::SessionReply;
 use super::setup::Setup;
 use crate::{Assignment, ReadySession};
 
@@ -27,7 +27,7 @@ impl Readiness {
         member: &Member,
     ) -> Vec<SessionReply<ReadySession>> {
         let failure = self.failure(member);
-        let has_partitions = self.has_partitions(setup, member);
+        let has_partitions = self.has_partitions(member, setup.has_no_topics(member));
         let mut still_waiting = Vec::new();
         for waiter in waiters.into_iter().filter(|waiter| !waiter.is_closed()) {
             let response = match &failure {
@@ -64,7 +64,7 @@ impl Readiness {
         (!never_committed.is_empty()).then_some(Error::NoCommittedOffset(never_committed))
     }
 
-    fn has_partitions(self, setup: &Setup, member: &Member) -> bool {
+    fn has_partitions(self, member: &Member, has_no_topics: bool) -> bool {
         if self == Self::AwaitsRebalance {
             return false;
         }
@@ -72,7 +72,7 @@ impl Readiness {
         // waits for that. If there are more members than partitions, it may never get one.
         let has_none = member.state.partition_states().is_empty();
         let may_have_none = member.state.is_manual()
-            || setup.has_no_topics(member)
+            || has_no_topics
             || (self == Self::WasReady && member.status == AssignmentStatus::Assigned);
         member.is_assigned()
             && (!has_none || may_have_none)
@@ -91,5 +91,62 @@ fn ready_session(setup: &Setup, member: &Member) -> ReadySession {
             generation: member.state.generation(),
         },
         cursor: setup.encode_cursor(&member.state.delivered_cursor()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_kafka::member::MemberSettings;
+    use sluice_runtime::BlockingPool;
+    use sluice_types::{CreationStamp, KnownTopics, OffsetReset};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::session::tests::metadata;
+
+    fn member_without_partitions(status: AssignmentStatus) -> Member {
+        let settings = MemberSettings {
+            creation_stamp: CreationStamp::random(),
+            offset_reset: OffsetReset::Earliest,
+            has_group: true,
+            auto_commit_interval: None,
+        };
+        let mut member = Member::new(
+            settings,
+            &[],
+            metadata(KnownTopics::default()),
+            BlockingPool::new().unwrap(),
+            None,
+            tracing::Span::none(),
+        );
+        member.status = status;
+        member
+    }
+
+    #[test]
+    fn the_first_subscribe_accepts_an_empty_assignment_only_without_topics() {
+        let member = member_without_partitions(AssignmentStatus::Assigned);
+        assert!(!Readiness::NeverReady.has_partitions(&member, false));
+        assert!(Readiness::NeverReady.has_partitions(&member, true));
+    }
+
+    #[test]
+    fn a_later_subscribe_accepts_an_empty_assignment_unless_another_one_is_coming() {
+        let is_ready = |status| {
+            let member = member_without_partitions(status);
+            Readiness::WasReady.has_partitions(&member, false)
+        };
+        assert!(is_ready(AssignmentStatus::Assigned));
+        assert!(!is_ready(AssignmentStatus::Joining));
+        assert!(!is_ready(AssignmentStatus::Rebalancing(Instant::now())));
+    }
+
+    #[test]
+    fn a_subscribe_that_adds_topics_waits_for_the_next_assignment() {
+        let member = member_without_partitions(AssignmentStatus::Assigned);
+        let mut readiness = Readiness::AwaitsRebalance;
+        assert!(!readiness.has_partitions(&member, false));
+        readiness.note_assignment();
+        assert!(readiness.has_partitions(&member, false));
     }
 }

@@ -10,7 +10,7 @@ use sluice_types::{AssignmentMode, Offsets, TopicSelector};
 use tokio::time::Instant;
 
 use super::Member;
-use super::phase::EndCause;
+use super::end_guard::EndCause;
 use super::response::ResponseBuilder;
 use super::setup::Setup;
 use crate::status::{PartitionStatus, SessionStatus};

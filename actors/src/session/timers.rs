@@ -24,9 +24,11 @@ pub(super) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// hundreds of sessions.
 const TICK_ALIGNMENT: Duration = Duration::from_millis(50);
 
-/// The events for which a session sets a timer, besides its tick.
+/// The events for which a session sets a timer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
+    /// The periodic work is due. This is the only timer that repeats by itself.
+    Tick,
     /// The earliest deadline of all waiting requests has come.
     Deadline,
     /// The node's lease ends, unless it was renewed.

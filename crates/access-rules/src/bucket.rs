@@ -13,8 +13,9 @@
 //! be larger than the allowance of one second, but a fraction of a request's allowance admits no
 //! request. There is no fixed second at whose end many requests could pass at once.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::Rate;
 
@@ -23,20 +24,70 @@ const ONE_SECOND: Duration = Duration::from_secs(1);
 /// One request or byte. Amounts are measured in billionths of it, so no rounding error adds up.
 const ONE: u128 = 1_000_000_000;
 
-/// The part of a rate limit that one node allows. All nodes together allow the whole
-/// limit.
+const MILLION: u32 = 1_000_000;
+
+/// A part of a rate limit, in millionths.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fraction(u32);
+
+impl Fraction {
+    pub const ZERO: Self = Self(0);
+    pub const WHOLE: Self = Self(MILLION);
+
+    /// Returns `part / whole`, at most [`WHOLE`](Self::WHOLE).
+    pub fn of(part: Duration, whole: Duration) -> Self {
+        let millionths = part.as_nanos() * u128::from(MILLION) / whole.as_nanos().max(1);
+        Self(u32::try_from(millionths).unwrap_or(MILLION).min(MILLION))
+    }
+
+    pub fn mean<const N: usize>(fractions: [Self; N]) -> Self {
+        let sum: u32 = fractions.iter().map(|fraction| fraction.0).sum();
+        Self(sum / N as u32)
+    }
+}
+
+/// The part of a rate limit that one node allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeShare {
     /// The limit for the whole cluster.
-    pub rate: Rate,
-    pub nodes: NonZeroU32,
+    rate: Rate,
+    /// Never zero.
+    fraction: Fraction,
 }
 
 impl NodeShare {
+    /// Returns the max-min fair share of a node, given what each other node uses: those that use
+    /// less than an equal share keep what they use, and the rest is divided equally.
+    ///
+    /// The result is at least an equal share, and does not depend on what this node uses. A client
+    /// that moves to it is therefore served at once.
+    pub fn new(rate: Rate, mut used_by_others: Vec<Fraction>) -> Self {
+        used_by_others.sort_unstable();
+        let mut rest = MILLION;
+        let mut nodes = used_by_others.len() as u32 + 1;
+        for Fraction(used) in used_by_others {
+            if used >= rest / nodes {
+                break;
+            }
+            rest -= used;
+            nodes -= 1;
+        }
+        let fraction = Fraction(rest.div_ceil(nodes));
+        Self { rate, fraction }
+    }
+
+    /// Returns the limit for the whole cluster.
+    pub fn rate(self) -> Rate {
+        self.rate
+    }
+
+    fn millionths_per_second(self) -> u128 {
+        u128::from(self.rate.per_second()) * u128::from(self.fraction.0)
+    }
+
     /// Returns how much is allowed in this time.
     fn allowance(self, time: Duration) -> u128 {
-        let rate = u128::from(self.rate.per_second());
-        time.as_nanos().saturating_mul(rate) / u128::from(self.nodes.get())
+        time.as_nanos().saturating_mul(self.millionths_per_second()) / u128::from(MILLION)
     }
 
     /// Returns how much can be used at once: the allowance of one second. It is at least one
@@ -48,10 +99,13 @@ impl NodeShare {
 
     /// Returns the shortest time in which this amount is allowed.
     fn time_for(self, amount: u128) -> Duration {
-        let rate = u128::from(self.rate.per_second());
-        let nanos = amount.saturating_mul(u128::from(self.nodes.get()));
-        Duration::from_nanos(u64::try_from(nanos.div_ceil(rate)).unwrap_or(u64::MAX))
+        let scaled = amount.saturating_mul(u128::from(MILLION));
+        saturating_nanos(scaled.div_ceil(self.millionths_per_second()))
     }
+}
+
+fn saturating_nanos(nanos: u128) -> Duration {
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
 /// A leaky bucket: how much of a rate limit for requests or produced bytes was used. Times are
@@ -103,10 +157,14 @@ impl Bucket {
         self.used = self.used.saturating_add(amount);
     }
 
-    fn pay_back(&mut self, share: NodeShare, now: Duration) {
+    /// Pays back what the share has allowed since the last call. Returns this amount as the time in
+    /// which the limit of the whole cluster allows it.
+    pub fn pay_back(&mut self, share: NodeShare, now: Duration) -> Duration {
         let elapsed = now.saturating_sub(self.updated_at);
-        self.used = self.used.saturating_sub(share.allowance(elapsed));
+        let paid = share.allowance(elapsed).min(self.used);
+        self.used -= paid;
         self.updated_at = self.updated_at.max(now);
+        saturating_nanos(paid / u128::from(share.rate.per_second()))
     }
 }
 
@@ -117,21 +175,33 @@ mod tests {
 
     use super::*;
 
-    fn share(rate: &str, nodes: u32) -> NodeShare {
-        NodeShare {
-            rate: rate.parse().unwrap(),
-            nodes: NonZeroU32::new(nodes).unwrap(),
-        }
+    /// Returns an equal share.
+    fn share(rate: &str, nodes: usize) -> NodeShare {
+        NodeShare::new(rate.parse().unwrap(), vec![Fraction::WHOLE; nodes - 1])
     }
 
     fn any_share() -> impl Strategy<Value = NodeShare> {
-        (1..3_000_u64, 1..6_u32).prop_map(|(rate, nodes)| share(&format!("{rate}/s"), nodes))
+        (1..3_000_u64, 1..6_usize).prop_map(|(rate, nodes)| share(&format!("{rate}/s"), nodes))
     }
 
     /// Returns how many of many requests pass at the same time.
     fn passing(bucket: &mut Bucket, share: NodeShare, now: Duration) -> usize {
         let passes = |_: &_| bucket.try_use(1, share, now).is_ok();
         (0..1_000).take_while(passes).count()
+    }
+
+    #[test]
+    fn a_node_gets_what_the_others_leave_and_at_least_an_equal_share() {
+        let percent = |others: [u32; 3]| {
+            let used = others.map(|percent| Fraction(percent * 10_000));
+            let share = NodeShare::new("1/s".parse().unwrap(), used.to_vec());
+            share.fraction.0 / 10_000
+        };
+        assert_eq!(percent([0, 0, 0]), 100);
+        assert_eq!(percent([10, 0, 20]), 70);
+        assert_eq!(percent([90, 0, 10]), 45);
+        assert_eq!(percent([90, 10, 35]), 30);
+        assert_eq!(percent([100, 100, 100]), 25);
     }
 
     #[test]
@@ -193,7 +263,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_interval_has_more_requests_than_its_allowance_and_that_of_a_second(
-            (rate, nodes) in (1..20_u64, 1..6_u32),
+            (rate, nodes) in (1..20_u64, 1..6_usize),
             pauses_ms in vec(0..200_u64, 1..100),
         ) {
             let share = share(&format!("{rate}/s"), nodes);

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use sluice_types::{
     AssignmentMode, ConsumerId, Filter, KafkaIdentity, KafkaUserName, Principal, PrincipalName,
-    ReadFilter, Right, SessionSpec, TokenClaims, TopicName,
+    ReadFilter, Right, SessionSpec, TopicName,
 };
 
 use super::decisions::{DecisionSubject, Decisions};
@@ -42,8 +42,6 @@ pub struct IdentifiedSender {
     pub principal: Principal,
     /// The kind of credential with which the principal has authenticated.
     pub credential: CredentialKind,
-    #[serde(default, skip_serializing_if = "TokenClaims::is_empty")]
-    pub claims: TokenClaims,
 }
 
 /// The error for a request that the access rules do not allow.
@@ -119,7 +117,7 @@ impl Caller {
         let Some(sender) = sender else {
             return (rules.mode() == Mode::Observe).then(Self::unidentified);
         };
-        let identity = rules.identify_with_claims(sender.principal, sender.claims);
+        let identity = rules.identify(sender.principal);
         Some(Self::restricted(identity, sender.credential, rules.mode()))
     }
 
@@ -140,10 +138,7 @@ impl Caller {
     pub fn for_tests(name: &str, role: &str) -> Self {
         let text = format!("[principal.{name}]\nroles = [\"r\"]\n[role.r]\n{role}");
         let rules = crate::Rules::parse(&text).unwrap();
-        let principal = Principal {
-            name: name.parse().unwrap(),
-            roles: Vec::new(),
-        };
+        let principal = Principal::named(name.parse().unwrap());
         let identity = rules.identify(principal);
         Self::restricted(identity, CredentialKind::ApiKey, rules.mode())
     }
@@ -161,7 +156,6 @@ impl Caller {
         Some(IdentifiedSender {
             principal: restricted.identity.principal().clone(),
             credential: restricted.credential,
-            claims: restricted.identity.claims().clone(),
         })
     }
 
@@ -215,9 +209,6 @@ impl Caller {
                 let of_topic = filter.required.entry(topic.clone()).or_default();
                 of_topic.insert(required.clone());
             }
-        }
-        if !filter.required.is_empty() {
-            filter.claims = identity.claims().clone();
         }
         filter
     }
@@ -432,10 +423,9 @@ mod tests {
     fn billing(mode: Mode) -> Caller {
         let file = "[role.billing]\nread = ['orders']\nown_kafka_clients = true\n\
                     [principal.billing]\nroles = ['billing']";
-        let identity = Rules::parse(file).unwrap().identify(Principal {
-            name: "billing".parse().unwrap(),
-            roles: Vec::new(),
-        });
+        let identity = Rules::parse(file)
+            .unwrap()
+            .identify(Principal::named("billing".parse().unwrap()));
         Caller::restricted(identity, CredentialKind::ApiKey, mode)
     }
 

@@ -34,15 +34,18 @@ impl Rules {
     /// Explains whether a principal has a right. The decision is that of
     /// [`Rights::missing`](crate::Rights::missing).
     pub fn explain(&self, principal: &Principal, right: &Right) -> Explanation {
+        let roles = self.roles_of(principal);
+        let roles = Vec::from_iter(
+            roles.map(|(name, role)| (name, role.filled_in(principal, &self.value_rule))),
+        );
         // The first role with an entry under this key that includes the name.
         let find = |key, patterns: RoleList, name: &str| {
-            self.roles_of(principal).find_map(|(role, rights)| {
-                let mut patterns = patterns(rights).iter();
-                let including = patterns.find(|pattern| match key {
+            roles.iter().find_map(|(role, rights)| {
+                let including = patterns(rights).find_entry(|pattern| match key {
                     "read" | "write" | "manage_topics" => pattern.grants_topic(name),
                     _ => pattern.matches(name),
                 })?;
-                Some(RoleEntry::new(role, key, including.to_string()))
+                Some(RoleEntry::new(role, key, including))
             })
         };
         let denial = |topic| find("deny", |rights| &rights.deny, topic);
@@ -80,7 +83,7 @@ impl Rules {
                 (denial(topic.as_str()), managing)
             }
             Right::Admin(required) => {
-                let allowed = self.roles_of(principal).find_map(|(role, rights)| {
+                let allowed = roles.iter().find_map(|(role, rights)| {
                     let admin = rights.admin.filter(|admin| admin >= required)?;
                     Some(RoleEntry::new(role, "admin", admin.as_str().to_owned()))
                 });
@@ -91,7 +94,7 @@ impl Rules {
             (Some(entry), _) => Explanation::Denied(entry),
             (None, Some(entry)) => Explanation::Allowed(entry),
             (None, None) => {
-                let filtering = self.roles_of(principal).find(|(_, rights)| {
+                let filtering = roles.into_iter().find(|(_, rights)| {
                     let mut rules = rights.read_where.iter();
                     matches!(right, Right::Read(topic) if rules.any(|rule| rule.topics.grants_topic(topic)))
                 });
@@ -120,11 +123,14 @@ impl Rules {
         let combined = principals
             .chain(mapped)
             .filter(|(_, roles)| roles.len() > 1);
+        let example = self.example_principal();
+        let everybody = Rights::new(self.roles.values(), &example, &self.value_rule);
+        let managed = Vec::from_iter(everybody.patterns(|role| &role.manage_queues));
         let warning = |(section, roles): (String, Vec<RoleName>)| {
-            let rights =
-                Rights::from_iter(roles.iter().filter_map(|it| self.roles.get(it).cloned()));
+            let roles = roles.iter().filter_map(|it| self.roles.get(it));
+            let rights = Rights::new(roles, &example, &self.value_rule);
             let denied = rights.patterns(|role| &role.deny).next()?;
-            let topic = self.readable_dead_letters(&rights)?;
+            let topic = Self::readable_dead_letters(&rights, &managed)?;
             Some(format!(
                 "{section} may not read {denied}, but may read topics such as {topic}, to which a \
                  queue on {denied} would copy its dead letters. Add such topics to deny"
@@ -133,12 +139,23 @@ impl Rules {
         alone.chain(combined).filter_map(warning).collect()
     }
 
-    fn readable_dead_letters(&self, rights: &Rights) -> Option<TopicName> {
+    /// Returns a principal that has the same value for every placeholder.
+    fn example_principal(&self) -> Principal {
+        const VALUE: &str = "NAME";
+        let paths = self.roles.values().flat_map(|role| role.claims());
+        let claims = paths.map(|path| (path.as_str().to_owned(), [VALUE.to_owned()].into()));
+        Principal {
+            claims: claims.collect(),
+            ..Principal::named(VALUE.parse().expect("this name is valid"))
+        }
+    }
+
+    fn readable_dead_letters(rights: &Rights, managed: &[&Pattern]) -> Option<TopicName> {
         const SUFFIX: &str = ".dead-letters";
         // One of the names could be denied by chance.
         let examples =
             |pattern: &Pattern| ["jobs", "work"].map(|it| pattern.to_string().replace('*', it));
-        let managed = || self.roles.values().flat_map(|it| it.manage_queues.iter());
+        let managed = || managed.iter().copied();
         let readable = rights.patterns(|role| &role.read);
         let queues = managed().chain(readable).flat_map(examples);
         let queues = queues.map(|name| name.trim_end_matches(SUFFIX).to_owned());
@@ -225,10 +242,7 @@ deny = ["payments.cards"]
 "#;
 
     fn billing() -> Principal {
-        Principal {
-            name: "billing".parse().unwrap(),
-            roles: Vec::new(),
-        }
+        Principal::named("billing".parse().unwrap())
     }
 
     #[test]
@@ -327,6 +341,7 @@ deny = ["payments.cards"]
         let principal = Principal {
             name: "corp/alice".parse().unwrap(),
             roles: roles.iter().map(ToString::to_string).collect(),
+            claims: Default::default(),
         };
         assert_eq!(rules.role_names(&principal), roles[..1]);
         assert!(rules.has_role(&roles[0]) && !rules.has_role(&roles[1]));

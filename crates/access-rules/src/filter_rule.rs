@@ -1,54 +1,34 @@
 //! Defines the filters under which a role may read topics, and fills them in for a principal.
 
 use std::collections::BTreeSet;
-use std::str::FromStr;
-use std::sync::Arc;
 
-use sluice_types::{Filter, FilterField, PrincipalName, TokenClaims};
+use sluice_types::{Filter, FilterField, Principal};
 
-use crate::TokenClaimPath;
 use crate::pattern_list::PatternList;
+use crate::template::Template;
 
 /// A rule that allows some records of some topics: one `[[role.NAME.read_where]]` of the access
 /// file.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FilterRule {
-    pub(crate) topics: Arc<PatternList>,
+    pub(crate) topics: PatternList,
     /// Never empty.
     pub(crate) fields: Vec<(FilterField, Vec<Template>)>,
 }
 
-/// A text with at most one placeholder, such as `user/{claim.sub}/`.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Template {
-    before: String,
-    placeholder: Option<Placeholder>,
-    after: String,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Placeholder {
-    Name,
-    Claim(TokenClaimPath),
-}
-
 impl FilterRule {
-    /// Returns the claims that the rule uses.
-    pub(crate) fn claims(&self) -> impl Iterator<Item = &TokenClaimPath> {
-        let templates = self.fields.iter().flat_map(|(_, templates)| templates);
-        templates.filter_map(|template| match &template.placeholder {
-            Some(Placeholder::Claim(path)) => Some(path),
-            Some(Placeholder::Name) | None => None,
-        })
+    /// Returns the texts of all fields.
+    pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.fields.iter().flat_map(|(_, templates)| templates)
     }
 
     /// Returns the filter of a principal; `None` if a field would have no text, so that the rule
     /// allows nothing.
-    pub(crate) fn fill_in(&self, name: &PrincipalName, claims: &TokenClaims) -> Option<Filter> {
+    pub(crate) fn fill_in(&self, principal: &Principal) -> Option<Filter> {
         let mut filter = Filter::default();
         for (field, templates) in &self.fields {
             let texts = templates.iter();
-            let texts = texts.flat_map(|template| template.fill_in(name, claims, field));
+            let texts = texts.flat_map(|template| texts_of_field(field, template, principal));
             let texts: BTreeSet<String> = texts.collect();
             if texts.is_empty() {
                 return None;
@@ -61,76 +41,32 @@ impl FilterRule {
     }
 }
 
-impl Template {
-    /// As a prefix, such a text would give `al` the records of `alice`.
-    pub(crate) fn ends_with_placeholder(&self) -> bool {
-        self.placeholder.is_some() && self.after.is_empty()
-    }
-
-    fn fill_in(
-        &self,
-        name: &PrincipalName,
-        claims: &TokenClaims,
-        field: &FilterField,
-    ) -> Vec<String> {
-        let Self { before, after, .. } = self;
-        let values: Vec<&str> = match &self.placeholder {
-            None => return vec![before.clone()],
-            Some(Placeholder::Name) => vec![name.as_str()],
-            Some(Placeholder::Claim(path)) => {
-                let values = claims.get(path.as_str()).into_iter().flatten();
-                values.map(String::as_str).collect()
-            }
-        };
+fn texts_of_field(field: &FilterField, template: &Template, principal: &Principal) -> Vec<String> {
+    match field {
         // Otherwise, with `{name}:`, somebody named `alice:orders` would get records of `alice`.
-        let is_prefix = *field == FilterField::KeyPrefix;
-        let separator = after.chars().next().filter(|_| is_prefix);
-        let values = values.into_iter();
-        values
-            .filter(|value| separator.is_none_or(|separator| !value.contains(separator)))
-            .map(|value| format!("{before}{value}{after}"))
-            // Otherwise, somebody named `null` would get all records that have no addressee.
-            .filter(|text| text != "null" || !matches!(field, FilterField::Value(_)))
-            .collect()
-    }
-}
-
-impl FromStr for Template {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const ALLOWED: &str =
-            "a text with at most one {name} or {claim.PATH}, and without other braces";
-        let (before, placeholder, after) = match text.split_once('{') {
-            None => (text, None, ""),
-            Some((before, rest)) => {
-                let (inner, after) = rest.split_once('}').ok_or(ALLOWED)?;
-                let placeholder = match inner.strip_prefix("claim.") {
-                    Some(path) => Placeholder::Claim(path.parse().map_err(|_| ALLOWED)?),
-                    None if inner == "name" => Placeholder::Name,
-                    None => return Err(ALLOWED),
-                };
-                (before, Some(placeholder), after)
-            }
-        };
-        if text.is_empty() || before.contains('}') || after.contains(['{', '}']) {
-            return Err(ALLOWED);
+        FilterField::KeyPrefix => {
+            let separator = template.separator();
+            template.fill_in_usable(principal, |value| !value.contains(separator.as_slice()))
         }
-        Ok(Self {
-            before: before.to_owned(),
-            placeholder,
-            after: after.to_owned(),
-        })
+        FilterField::Value(_) if template.placeholder.is_some() => {
+            let mut texts = template.fill_in(principal);
+            // Otherwise, somebody named `null` would get all records that have no addressee.
+            texts.retain(|text| text != "null");
+            texts
+        }
+        FilterField::Key | FilterField::Header(_) | FilterField::Value(_) => {
+            template.fill_in(principal)
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use sluice_types::{Principal, ReadFilter};
+    use sluice_types::ReadFilter;
 
     use super::*;
-    use crate::{Caller, CredentialKind, RequiredRights, Rules};
+    use crate::{Caller, CredentialKind, RequiredRights, Rules, TokenClaimPath};
 
     const RULES: &str = r#"
         [role.user]
@@ -148,14 +84,14 @@ mod tests {
     "#;
 
     fn user(claims: &serde_json::Value) -> Caller {
-        let principal = Principal {
-            name: "corp/alice".parse().unwrap(),
-            roles: vec!["user".parse().unwrap()],
-        };
         let texts = |name: &str| name.parse::<TokenClaimPath>().unwrap().texts(claims);
         let claims = ["sub", "teams"].map(|name| (name.to_owned(), texts(name)));
         let rules = Rules::parse(RULES).unwrap();
-        let identity = rules.identify_with_claims(principal, claims.into());
+        let identity = rules.identify(Principal {
+            name: "corp/alice".parse().unwrap(),
+            roles: vec!["user".parse().unwrap()],
+            claims: claims.into(),
+        });
         Caller::restricted(identity, CredentialKind::Token, rules.mode())
     }
 
@@ -211,9 +147,12 @@ mod tests {
     #[test]
     fn a_claim_does_not_match_the_null_in_a_value() {
         let template: Template = "{claim.to}".parse().unwrap();
-        let claims = [("to".to_owned(), ["a", "null"].map(str::to_owned).into())].into();
+        let principal = Principal {
+            claims: [("to".to_owned(), ["a", "null"].map(str::to_owned).into())].into(),
+            ..Principal::named("corp/a".parse().unwrap())
+        };
         let field = FilterField::Value("/to".parse().unwrap());
-        let texts = template.fill_in(&"corp/a".parse().unwrap(), &claims, &field);
+        let texts = texts_of_field(&field, &template, &principal);
         assert_eq!(texts, ["a"]);
     }
 

@@ -50,8 +50,7 @@ impl Rules {
             CredentialKind::Signature | CredentialKind::Ticket => false,
         };
         (is_known && validity.end.is_none_or(|end| now < end)).then(|| {
-            let identity =
-                self.identify_with_claims(sender.principal.clone(), sender.claims.clone());
+            let identity = self.identify(sender.principal.clone());
             Caller::restricted(identity, sender.credential, self.mode).with_validity(*validity)
         })
     }

@@ -25,6 +25,7 @@ mod grant;
 mod key;
 mod pattern;
 mod pattern_list;
+mod pattern_template;
 #[cfg(test)]
 mod properties;
 mod rate;
@@ -32,10 +33,12 @@ mod rights;
 mod rules;
 mod secure_url;
 mod signer;
+mod template;
 mod ticket;
 mod token;
+mod value_rule;
 
-pub use bucket::{Bucket, NodeShare};
+pub use bucket::{Bucket, Fraction, NodeShare};
 pub use caller::{
     AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights, subscribe_rights,
 };

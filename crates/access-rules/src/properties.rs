@@ -77,6 +77,7 @@ fn principal(numbers: impl IntoIterator<Item = usize>) -> Principal {
     Principal {
         name: "somebody".parse().unwrap(),
         roles: roles.collect(),
+        claims: Default::default(),
     }
 }
 

@@ -20,6 +20,13 @@ impl Rate {
     pub fn per_second(self) -> u64 {
         self.per_second
     }
+
+    /// Returns this rate or the given one, whichever is higher.
+    #[must_use]
+    pub fn at_least(self, per_second: u64) -> Self {
+        let per_second = self.per_second.max(per_second);
+        Self { per_second }
+    }
 }
 
 impl FromStr for Rate {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use sluice_types::{
-    AdminRight, Filter, GroupId, KafkaUserName, PrincipalName, QueueName, ReadFilter, Right,
-    TokenClaims, TopicName,
+    AdminRight, Filter, GroupId, KafkaUserName, Principal, QueueName, ReadFilter, Right, TopicName,
 };
 
 use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
-use crate::{Pattern, Rate};
+use crate::template::{Placeholder, Template};
+use crate::value_rule::ValueRule;
+use crate::{Pattern, Rate, TokenClaimPath};
 
 /// The topics, the group and the admin right that a request needs. The default needs no right.
 #[derive(Clone, Debug, Default)]
@@ -113,24 +114,104 @@ pub struct RoleRights {
     pub(crate) has_own_kafka_clients: bool,
 }
 
+impl RoleRights {
+    /// Returns the entries with a placeholder in all lists but `deny`.
+    pub(crate) fn allowing_templates(&self) -> impl Iterator<Item = &Template> {
+        let lists = [
+            &self.read,
+            &self.write,
+            &self.groups,
+            &self.view_queues,
+            &self.manage_queues,
+            &self.push_queues,
+            &self.view_schemas,
+            &self.register_schemas,
+            &self.manage_topics,
+        ];
+        let filtered = self.read_where.iter().map(|rule| &rule.topics);
+        let lists = lists.into_iter().chain(filtered);
+        lists.flat_map(PatternList::templates)
+    }
+
+    /// Returns the entries with a placeholder in all lists.
+    fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.allowing_templates().chain(self.deny.templates())
+    }
+
+    /// Returns the claims that the lists and filters use.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &TokenClaimPath> {
+        let of_filters = self.read_where.iter().flat_map(FilterRule::templates);
+        let templates = self.templates().chain(of_filters);
+        templates.filter_map(Template::claim)
+    }
+
+    /// Returns whether an entry allows something by the name of the principal.
+    pub(crate) fn allows_by_name(&self) -> bool {
+        self.allowing_templates()
+            .any(|it| it.placeholder == Some(Placeholder::Name))
+    }
+
+    /// Returns the role with the placeholders of its lists filled in for a principal.
+    pub(crate) fn filled_in(
+        self: &Arc<Self>,
+        principal: &Principal,
+        values: &ValueRule,
+    ) -> Arc<Self> {
+        if self.templates().next().is_none() {
+            return Arc::clone(self);
+        }
+        let allowed = |list: &PatternList| list.filled_in(|entry| entry.allowed(principal, values));
+        let read_where = self.read_where.iter().map(|rule| FilterRule {
+            topics: allowed(&rule.topics),
+            fields: rule.fields.clone(),
+        });
+        Arc::new(Self {
+            read: allowed(&self.read),
+            read_where: read_where.collect(),
+            write: allowed(&self.write),
+            groups: allowed(&self.groups),
+            view_queues: allowed(&self.view_queues),
+            manage_queues: allowed(&self.manage_queues),
+            push_queues: allowed(&self.push_queues),
+            view_schemas: allowed(&self.view_schemas),
+            register_schemas: allowed(&self.register_schemas),
+            manage_topics: allowed(&self.manage_topics),
+            deny: self.deny.filled_in(|entry| entry.denied(principal)),
+            kafka_user: self.kafka_user.clone(),
+            ..**self
+        })
+    }
+}
+
 /// A function that selects one list of a role.
 pub type RoleList = fn(&RoleRights) -> &PatternList;
 
 /// The combined rights of all roles of a principal. A principal without a role has no rights.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rights {
+    /// The roles, with their lists filled in for the principal.
     roles: Vec<Arc<RoleRights>>,
     /// The `read_where` of all roles, filled in for the principal.
-    filters: Vec<(Arc<PatternList>, Filter)>,
+    filters: Vec<(PatternList, Filter)>,
 }
 
 impl Rights {
-    pub(crate) fn with_filters_of(mut self, name: &PrincipalName, claims: &TokenClaims) -> Self {
-        let rules = self.roles.iter().flat_map(|role| &role.read_where);
+    /// Combines roles, and fills in their placeholders for a principal.
+    pub(crate) fn new<'a>(
+        roles: impl IntoIterator<Item = &'a Arc<RoleRights>>,
+        principal: &Principal,
+        values: &ValueRule,
+    ) -> Self {
+        let roles = Vec::from_iter(
+            roles
+                .into_iter()
+                .map(|role| role.filled_in(principal, values)),
+        );
+        let rules = roles.iter().flat_map(|role| &role.read_where);
         let filters =
-            rules.filter_map(|rule| Some((Arc::clone(&rule.topics), rule.fill_in(name, claims)?)));
-        self.filters = filters.collect();
-        self
+            rules.filter_map(|rule| Some((rule.topics.clone(), rule.fill_in(principal)?)));
+        let filters = filters.collect();
+        Self { roles, filters }
     }
 
     /// Returns the topics that can be read under a filter, unless they are denied.
@@ -287,26 +368,18 @@ impl Rights {
     }
 }
 
-impl FromIterator<Arc<RoleRights>> for Rights {
-    fn from_iter<I: IntoIterator<Item = Arc<RoleRights>>>(roles: I) -> Self {
-        Self {
-            roles: roles.into_iter().collect(),
-            filters: Vec::new(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn patterns(texts: &[&str]) -> PatternList {
         let patterns = texts.iter().map(|text| text.parse().unwrap());
-        patterns.collect::<Vec<Pattern>>().into()
+        PatternList::new(patterns.collect())
     }
 
     fn rights<const N: usize>(roles: [RoleRights; N]) -> Rights {
-        roles.into_iter().map(Arc::new).collect()
+        let principal = Principal::named("billing".parse().unwrap());
+        Rights::new(&roles.map(Arc::new), &principal, &ValueRule::default())
     }
 
     #[test]

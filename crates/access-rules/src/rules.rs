@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp, TokenClaims};
+use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp};
 
 use crate::certificate::{CertificateRule, MeshHeader, NamePattern, find_principal};
-use crate::filter_rule::FilterRule;
 use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
+use crate::value_rule::ValueRule;
 use crate::{
     CertificateNames, InvalidMeshHeader, InvalidToken, Issuer, KafkaUser, KeyHash, KeySet,
     RemoteEnd, Rights, Signing,
@@ -31,6 +31,7 @@ pub struct Rules {
     pub(crate) mode: Mode,
     pub(crate) fingerprint: String,
     pub(crate) roles: BTreeMap<RoleName, Arc<RoleRights>>,
+    pub(crate) value_rule: ValueRule,
     pub(crate) kafka_users: BTreeMap<KafkaUserName, KafkaUser>,
     pub(crate) principals: BTreeMap<PrincipalName, Vec<RoleName>>,
     /// The roles of all principals whose names begin with a text.
@@ -54,7 +55,6 @@ pub(crate) struct KeyEntry {
 pub struct Identity {
     principal: Arc<Principal>,
     rights: Arc<Rights>,
-    claims: Arc<TokenClaims>,
 }
 
 impl Identity {
@@ -64,11 +64,6 @@ impl Identity {
 
     pub fn rights(&self) -> &Rights {
         &self.rights
-    }
-
-    /// Returns the claims of the principal's token that the filters of its roles use.
-    pub fn claims(&self) -> &TokenClaims {
-        &self.claims
     }
 }
 
@@ -139,13 +134,11 @@ impl Rules {
         principal
             .roles
             .retain(|value| self.gives_role(&principal.name, value));
-        let rules = self
-            .roles_of(&principal)
-            .flat_map(|(_, role)| &role.read_where);
-        let claims = rules.flat_map(FilterRule::claims);
+        let roles = self.roles_of(&principal);
+        let claims = roles.flat_map(|(_, role)| role.claims());
         let claims = claims.map(|path| (path.as_str().to_owned(), path.texts(&verified.claims)));
-        let claims = claims.collect();
-        Ok((self.identify_with_claims(principal, claims), verified.end))
+        principal.claims = claims.collect();
+        Ok((self.identify(principal), verified.end))
     }
 
     /// Returns the principal of a connection's client certificate. `None` if none of its names
@@ -210,26 +203,17 @@ impl Rules {
 
     /// Returns a principal whose credential names no roles, with the rights that the file gives it.
     pub fn identify_name(&self, name: PrincipalName) -> Identity {
-        self.identify(Principal {
-            name,
-            roles: Vec::new(),
-        })
+        self.identify(Principal::named(name))
     }
 
     /// Returns a principal with its rights: those of the roles that its credential names, and of
     /// those that the file has for its name. Roles that the file does not define are ignored.
     pub fn identify(&self, principal: Principal) -> Identity {
-        self.identify_with_claims(principal, TokenClaims::new())
-    }
-
-    /// Like [`identify`](Self::identify), with the claims that fill in the filters of its roles.
-    pub fn identify_with_claims(&self, principal: Principal, claims: TokenClaims) -> Identity {
-        let roles = self.roles_of(&principal);
-        let rights: Rights = roles.map(|(_, rights)| Arc::clone(rights)).collect();
+        let roles = self.roles_of(&principal).map(|(_, rights)| rights);
+        let rights = Rights::new(roles, &principal, &self.value_rule);
         Identity {
-            rights: Arc::new(rights.with_filters_of(&principal.name, &claims)),
+            rights: Arc::new(rights),
             principal: Arc::new(principal),
-            claims: Arc::new(claims),
         }
     }
 

@@ -1,88 +1,142 @@
-//! Stores the leaky buckets of the principals that have a rate limit.
+//! Stores the leaky buckets of the principals that have a rate limit, and measures their use.
 
 use std::collections::HashMap;
+use std::mem;
 use std::time::Duration;
 
-use sluice_access_rules::Bucket;
-use sluice_types::PrincipalName;
+use sluice_access_rules::{Bucket, Fraction, NodeShare};
 
-/// A table looks for idle principals when it has at least this many.
-const MIN_SWEEP_SIZE: usize = 64;
+use crate::rate_usage::{BucketKey, OtherNodes};
 
-/// The most principals in a table, which takes less than a megabyte then.
+/// The most buckets in a table, which takes about a megabyte then.
 const MAX_TABLE_SIZE: usize = 4_096;
+
+/// The use of a limit is the mean of this many rounds. With fewer, a client that sends in bursts
+/// would seem idle between them, and get its whole limit on every node.
+const MEASURED_ROUNDS: usize = 5;
 
 /// The rate limit buckets of some of the principals.
 #[derive(Default)]
-pub(crate) struct BucketTable {
-    by_principal: HashMap<PrincipalName, PrincipalBuckets>,
-    /// At which size idle principals are looked for again.
-    sweep_size: usize,
+pub(crate) struct BucketTable(HashMap<BucketKey, MeasuredBucket>);
+
+/// A bucket, and how much of its limit it has used recently.
+///
+/// The use is what has been paid back. A large body thus counts evenly for as long as it delays
+/// others, instead of only in the round in which it arrived.
+struct MeasuredBucket {
+    bucket: Bucket,
+    /// The share with which it was last updated.
+    share: NodeShare,
+    /// What has been paid back in this round: see [`Bucket::pay_back`].
+    paid_back: Duration,
+    /// The use in the last rounds, the newest first.
+    rounds: [Fraction; MEASURED_ROUNDS],
 }
 
-/// The rate limit buckets of one principal.
-#[derive(Default)]
-pub(crate) struct PrincipalBuckets {
-    pub(crate) requests: Bucket,
-    pub(crate) produce: Bucket,
-    /// When earlier requests no longer count in either bucket, so that both can be removed.
-    pub(crate) idle_at: Duration,
+impl MeasuredBucket {
+    fn new(share: NodeShare) -> Self {
+        Self {
+            bucket: Bucket::default(),
+            share,
+            paid_back: Duration::ZERO,
+            rounds: Default::default(),
+        }
+    }
+
+    fn update(&mut self, share: NodeShare, now: Duration) {
+        self.share = share;
+        self.paid_back += self.bucket.pay_back(share, now);
+    }
+
+    fn empty_at(&self) -> Duration {
+        self.bucket.empty_at(self.share)
+    }
 }
 
 impl BucketTable {
-    pub(crate) fn len(&self) -> usize {
-        self.by_principal.len()
-    }
-
-    /// Returns the buckets of a principal, which are new if it has none.
-    pub(crate) fn buckets_of(
+    /// Returns a bucket that is paid back until `now`. It is new if there was none.
+    pub(crate) fn bucket(
         &mut self,
-        principal: &PrincipalName,
+        key: &BucketKey,
+        share: NodeShare,
         now: Duration,
-    ) -> &mut PrincipalBuckets {
-        if self.len() >= self.sweep_size.max(MIN_SWEEP_SIZE)
-            && !self.by_principal.contains_key(principal)
-        {
+    ) -> &mut Bucket {
+        if self.0.len() >= MAX_TABLE_SIZE && !self.0.contains_key(key) {
             self.free_capacity(now);
         }
-        self.by_principal.entry(principal.clone()).or_default()
+        let entry = self.0.entry(key.clone());
+        let measured = entry.or_insert_with(|| MeasuredBucket::new(share));
+        measured.update(share, now);
+        &mut measured.bucket
     }
 
-    /// Forgets idle principals. If there are still too many, forgets the one that would be idle
-    /// next.
-    fn free_capacity(&mut self, now: Duration) {
-        self.by_principal.retain(|_, buckets| buckets.idle_at > now);
-        if self.len() >= MAX_TABLE_SIZE {
-            let buckets = self.by_principal.iter();
-            let next = buckets.min_by_key(|(_, buckets)| buckets.idle_at);
-            if let Some(principal) = next.map(|(principal, _)| principal.clone()) {
-                self.by_principal.remove(&principal);
+    /// Ends a round of this `length`, and forgets idle buckets. Returns the use of the others.
+    pub(crate) fn end_round(
+        &mut self,
+        others: &OtherNodes,
+        length: Duration,
+        now: Duration,
+    ) -> Vec<(BucketKey, Fraction)> {
+        let mut usage = Vec::new();
+        self.0.retain(|key, measured| {
+            measured.update(others.share(key, measured.share.rate()), now);
+            measured.rounds.rotate_right(1);
+            measured.rounds[0] = Fraction::of(mem::take(&mut measured.paid_back), length);
+            let used = Fraction::mean(measured.rounds);
+            let is_in_use = used > Fraction::ZERO || measured.empty_at() > now;
+            if is_in_use {
+                usage.push((key.clone(), used));
             }
+            is_in_use
+        });
+        usage
+    }
+
+    /// Forgets the empty buckets. If there are none, forgets the one that would be empty next.
+    fn free_capacity(&mut self, now: Duration) {
+        self.0.retain(|_, measured| measured.empty_at() > now);
+        if self.0.len() < MAX_TABLE_SIZE {
+            return;
         }
-        // The table must double before the next search, so searches take little time on average.
-        self.sweep_size = (2 * self.len()).min(MAX_TABLE_SIZE);
+        let next = self.0.iter().min_by_key(|(_, it)| it.empty_at());
+        if let Some(key) = next.map(|(key, _)| key.clone()) {
+            self.0.remove(&key);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rate_usage::Counted;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn key(number: usize) -> BucketKey {
+        BucketKey {
+            principal: format!("p{number}").parse().unwrap(),
+            counted: Counted::Requests,
+        }
+    }
 
     #[test]
-    fn the_number_of_buckets_is_limited_and_idle_principals_are_forgotten() {
+    fn the_number_of_buckets_is_limited_and_idle_ones_are_forgotten() {
         let mut table = BucketTable::default();
-        let use_bucket = |table: &mut BucketTable, number: usize, idle_at| {
-            let principal = format!("p{number}").parse().unwrap();
-            table.buckets_of(&principal, Duration::ZERO).idle_at = idle_at;
-        };
-        for number in 0..MAX_TABLE_SIZE + 100 {
-            use_bucket(&mut table, number, Duration::from_secs(number as u64 + 1));
+        let share = NodeShare::new("10000/s".parse().unwrap(), Vec::new());
+        let last = MAX_TABLE_SIZE + 10;
+        for number in 1..=last {
+            let bucket = table.bucket(&key(number), share, Duration::ZERO);
+            bucket.use_more(number as u64, share, Duration::ZERO);
         }
-        assert_eq!(table.len(), MAX_TABLE_SIZE);
-        let last: PrincipalName = format!("p{}", MAX_TABLE_SIZE + 99).parse().unwrap();
-        assert!(table.by_principal.contains_key(&last));
-        let new = "new".parse().unwrap();
-        table.buckets_of(&new, Duration::from_secs(u64::MAX / 2));
-        assert_eq!(table.len(), 1);
+        assert_eq!(table.0.len(), MAX_TABLE_SIZE);
+        assert!(table.0.contains_key(&key(last)));
+        assert!(!table.0.contains_key(&key(1)));
+
+        let others = OtherNodes::default();
+        for round in 1..=MEASURED_ROUNDS as u32 + 1 {
+            assert!(!table.0.is_empty());
+            table.end_round(&others, SECOND, round * SECOND);
+        }
+        assert!(table.0.is_empty());
     }
 }

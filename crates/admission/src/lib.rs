@@ -19,7 +19,9 @@
 //! ```
 //! `rules_file.rs` reads the access file again when it changes, and has `kafka_users.rs` read the
 //! credentials of its Kafka users. `limits.rs` limits what a principal sends in a second, with the
-//! buckets in `bucket_table.rs`. `audit/` writes the audit log.
+//! buckets in `bucket_table.rs` and what other nodes report in `rate_usage.rs`.
+//! `audit/` writes the audit log, and `usage/` counts what each
+//! principal does.
 
 #![forbid(unsafe_code)]
 
@@ -31,16 +33,19 @@ mod issuer_keys;
 mod kafka_users;
 mod limits;
 mod metrics;
+mod rate_usage;
 mod remote_end;
 mod rules_file;
 mod status_metrics;
 mod tokens;
+pub mod usage;
 mod verified_tokens;
 pub mod webhook;
 
 pub use control::{AccessControl, AccessMode, NotIdentified, StartError};
 pub use credential::{InvalidCredential, RequestCredentials};
 pub use kafka_users::{KafkaUserFiles, KafkaUserStatus};
-pub use limits::{LimitedCaller, RateLimited, RequestLimits};
+pub use limits::{Allowed, LimitedCaller, Purpose, RateLimited, RequestLimits};
 pub use metrics::DecisionMetrics;
+pub use rate_usage::RateUsage;
 pub use rules_file::{QueryCheck, RulesFileError, load_rules};

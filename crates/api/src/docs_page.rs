@@ -20,6 +20,9 @@ fields and responses, at `/docs` and `/openapi.json`.
 
 Each `key_format` and `value_format` is one of the [record formats](record-formats.md). Only requests that \
 read accept `auto`.
+
+With enforced access rules, the client port also serves the admin port's requests for alerts, events, \
+sessions, groups and workers, [limited to the caller's rights](../operate/console.md#for-teams).
 ";
 
 const COMMON_HEADERS: [&str; 3] = ["x-request-id", "x-request-timeout-ms", "traceparent"];

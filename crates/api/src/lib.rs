@@ -8,7 +8,8 @@
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
-//! admin/       for operators: metrics, sessions, groups and their offsets, queues, streams, events, nodes
+//! admin/       for operators: metrics, sessions, groups and their offsets, streams, events, nodes;
+//!              scope/ limits what teams see of these on the client port
 //! console/     the web page that shows these
 //! topics.rs    describes and creates topics
 //! schemas.rs   looks schemas up
@@ -28,7 +29,7 @@
 //! engine of queues share are in `sluice-wire` instead.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
-//! `APIS` and `PEER_ROUTES`.
+//! `APIS`, `TEAM_APIS` and `PEER_ROUTES`.
 
 #![forbid(unsafe_code)]
 
@@ -60,6 +61,7 @@ pub use ingest::check_ingest_query;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use sluice_admission::AccessMode;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::openapi::{Document, create_document};
 use sluice_http::peer::{PeerRoute, PeerService};
@@ -82,6 +84,7 @@ static APIS: &[&ApiDefinition] = &[
     &tickets::API,
     &rest_proxy::V2,
     &rest_proxy::V3,
+    &admin::SCOPED_API,
     &admin::API,
     &queues::ADMIN_API,
     &produce::ADMIN_API,
@@ -90,6 +93,10 @@ static APIS: &[&ApiDefinition] = &[
     &health::API,
     &docs::API,
 ];
+
+/// What the client port has in addition if there are access rules: the requests with which a team
+/// looks after its own consumers.
+static TEAM_APIS: &[&ApiDefinition] = &[&admin::TEAM_API, &queues::TEAM_API];
 
 /// The calls and queries that other nodes can send.
 static PEER_ROUTES: &[&[PeerRoute]] = &[
@@ -101,13 +108,26 @@ static PEER_ROUTES: &[&[PeerRoute]] = &[
     admin::PEER_ROUTES,
 ];
 
+fn apis(has_access_rules: bool) -> Vec<&'static ApiDefinition> {
+    let mut apis = APIS.to_vec();
+    if has_access_rules {
+        apis.extend(TEAM_APIS);
+    }
+    apis
+}
+
 /// Returns the handler of a port for clients or operators.
 pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
     if port == PortKind::Admin {
         // Its only thread also serves the probes.
         sluice_queues::forbid_locks_on_this_thread();
     }
-    let apis = APIS.iter().copied().filter(|api| api.is_on_port(port));
+    // Whether there are rules does not change while the process runs. Their mode does.
+    let mut apis = apis(state.access.mode() != AccessMode::Off);
+    if state.config.http.console {
+        apis.push(&console::TEAM_API);
+    }
+    let apis = apis.into_iter().filter(|api| api.is_on_port(port));
     let service = PortService::new(state, apis, port);
     Rc::new(move |http| Box::pin(Rc::clone(&service).serve(http)))
 }
@@ -120,5 +140,5 @@ pub fn peer_service(state: &Arc<AppState>) -> Rc<PeerService> {
 /// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need
 /// a credential.
 pub fn openapi_document(port: PortKind, has_access_rules: bool) -> Document {
-    create_document(APIS, port, has_access_rules)
+    create_document(&apis(has_access_rules), port, has_access_rules)
 }

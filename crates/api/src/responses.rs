@@ -8,8 +8,9 @@ pub use crate::admin::events::EventList;
 pub use crate::admin::groups::{
     GroupDescription, GroupList, GroupMember, ListedGroup, NativeGroups,
 };
-pub use crate::admin::seek::{GroupSeekPreview, GroupSeekResponse, PartitionMove};
+pub use crate::admin::reset_offsets::{PartitionReset, ResetOffsetsPreview, ResetOffsetsResponse};
 pub use crate::admin::session_response::{ConsumerList, InspectedConsumer, ListedConsumer};
+pub use crate::admin::usage::UsageList;
 pub use crate::health::{ComponentStatus, ReadyzResponse};
 pub use crate::produce::records::ProduceResponse;
 pub use crate::queues::workers::WorkerList;

@@ -7,10 +7,11 @@ use sluice_http::error::Code;
 use sluice_http::openapi::{INLINE, create_document};
 use sluice_http::route::{Effect, PortKind, Route, RouteAccess, WhenBusy};
 
-use super::{APIS, PEER_ROUTES, openapi_document};
+use super::{APIS, PEER_ROUTES, apis, openapi_document};
 
 fn routes_of_port(port: PortKind) -> impl Iterator<Item = &'static Route> {
-    let apis = APIS.iter().filter(move |api| api.is_on_port(port));
+    let apis = apis(true).into_iter();
+    let apis = apis.filter(move |api| api.is_on_port(port));
     apis.flat_map(|api| api.routes).copied()
 }
 

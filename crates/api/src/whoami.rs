@@ -28,7 +28,7 @@ operation! {
 /// The principal that sends the request, with its rights and limits.
 #[derive(Serialize, ToSchema)]
 #[schema(example = json!({
-    "access": "enforce", "principal": "billing", "credential": "api_key", "roles": ["billing"],
+    "access": "enforce", "port": "client", "principal": "billing", "credential": "api_key", "roles": ["billing"],
     "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
     "view_schemas": ["*"], "register_schemas": [], "manage_topics": [], "push_queues": [],
@@ -57,6 +57,7 @@ struct WhoamiResponse {
     /// The topics that it may create and delete.
     #[schema(value_type = Vec<String>)]
     manage_topics: BTreeSet<String>,
+    port: ApiPort,
     /// The name of the principal; `null` without access control.
     #[schema(required)]
     principal: Option<String>,
@@ -125,6 +126,14 @@ choice! {
     }
 }
 
+choice! {
+    /// The port that has got the request. `admin` shows the whole cluster, and `client` only what your
+    /// rights cover.
+    ApiPort(PortKind) as "Port" {
+        Client = "client", Admin = "admin",
+    }
+}
+
 async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
     let caller = request.caller();
@@ -157,6 +166,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         },
         manage_queues: listed(|role| &role.manage_queues, true),
         manage_topics: listed(|role| &role.manage_topics, manages_topics),
+        port: ApiPort(request.port()),
         principal: principal.map(|it| it.name.to_string()),
         push_queues: listed(|role| &role.push_queues, true),
         read: listed(|role| &role.read, true),

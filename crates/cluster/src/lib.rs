@@ -11,7 +11,7 @@
 //!   control_thread.rs  runs Raft and the heartbeats apart from all load
 //!   watchdog.rs    notices threads that are blocked
 //!   admin.rs       lists, drains and removes nodes
-//!   group_move/    an operator's move of a group's offsets
+//!   reset_offsets/ the reset of a group's offsets
 //!   kafka_check.rs which features work with this Kafka
 //!   transaction_recovery.rs  ends the open transactions of dead nodes
 //! ```
@@ -22,7 +22,6 @@ mod admin;
 mod clock;
 mod control_thread;
 mod fatal_error;
-pub mod group_move;
 mod health;
 mod identity;
 pub mod kafka_check;
@@ -31,6 +30,7 @@ mod membership;
 pub mod operations;
 pub mod ownership;
 pub mod queues;
+pub mod reset_offsets;
 mod transaction_recovery;
 mod watchdog;
 

@@ -22,7 +22,7 @@ section! {
         /// A file to which the node writes a random token when it starts. Commands that can read it use
         /// records as if `bind` were a loopback address. Enforced access rules still apply.
         pub token_file: Option<PathBuf> = file().optional("/var/lib/sluice/admin-token"),
-        /// How long moves of groups are `unknown` after a node has ended abruptly, because its commits could
+        /// How long resets of offsets are `unknown` after a node has ended abruptly, because its commits could
         /// still arrive. Without a volume, this counts from the node's start.
         pub late_commit_window: Duration = duration("0s"..="2min").default("2min"),
     }

@@ -20,6 +20,9 @@ section! {
         /// If set, the port accepts only these names, `localhost` and IP addresses. This prevents
         /// DNS rebinding.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
+        /// Whether this port serves the console too, in which each principal sees only its own groups,
+        /// sessions and queues. It needs enforced access rules.
+        pub console: bool = boolean().default(false),
         /// How long an idle connection stays open. Keep it above the idle timeout of your load
         /// balancer.
         pub keep_alive: Duration = duration("1s"..="1h").default("75s"),

@@ -58,6 +58,20 @@ fn the_environment_wins_over_the_file_and_a_flag_over_both() {
 }
 
 #[test]
+fn a_poll_waits_as_long_as_on_the_replaced_server_unless_its_timeout_is_set() {
+    let poll_timeout = |file: &str| {
+        let config = parse(file, &[KAFKA]).unwrap();
+        config.rest_proxy.effective_poll_timeout()
+    };
+    for (server, millis) in [("confluent", 1_000), ("strimzi", 100), ("karapace", 11_000)] {
+        let file = format!("[rest_proxy]\nreplaces = '{server}'\n");
+        assert_eq!(poll_timeout(&file).as_millis(), millis, "{server}");
+        let file = file + "poll_timeout = '0s'";
+        assert_eq!(poll_timeout(&file), Duration::ZERO, "{server}");
+    }
+}
+
+#[test]
 fn budgets_must_fit_into_the_memory() {
     let file = "[limits]\nmemory_bytes = '1GiB'\nqueue_bytes = '512MiB'";
     let errors = parse_errors(file, &[]);
@@ -72,7 +86,7 @@ fn all_errors_are_reported_together_with_key_value_and_remedy() {
     let errors = parse_errors(file, &[("SLUICE_LIMITS__SESSIONS_PER_NODE", "0")]);
     for part in [
         "http.bind = \"nowhere\": must be one or more addresses",
-        "http.port: is not a key; [http] has bind, allowed_hosts, keep_alive, header_timeout",
+        "http.port: is not a key; [http] has bind, allowed_hosts, console, keep_alive, header_timeout",
         "limits.body_bytes = \"much\": must be a size",
         "SLUICE_LIMITS__SESSIONS_PER_NODE = \"0\": must be a number from 1",
         "shoes is not a section",

@@ -39,7 +39,9 @@ pub mod request;
 pub mod route;
 pub mod routing;
 pub mod service;
+pub mod shared_results;
 pub mod state;
 pub mod tls;
 
 pub use access::admin_token::AdminToken;
+pub use access::guarded::RequestProducers;

@@ -14,6 +14,7 @@ use actix_web::http::{Method, StatusCode, Uri};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::Caller;
+use sluice_admission::Allowed;
 use sluice_cluster::Watchdog;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
@@ -62,6 +63,12 @@ struct ReceivedRequest<'a> {
     connection: Option<&'a SendState>,
     certificate: Option<&'a ClientCertificate>,
     trace: &'a TraceSpan,
+}
+
+/// Who sends a request, and what its rate limit allows it.
+struct Admitted {
+    caller: Caller,
+    allowed: Allowed,
 }
 
 impl PortService {
@@ -231,7 +238,7 @@ impl PortService {
         };
         let certificate = received.certificate;
         let started_at = received.started_at;
-        let caller = admit_caller(
+        let admitting = admit_caller(
             state,
             port,
             route,
@@ -240,8 +247,8 @@ impl PortService {
             started_at,
             record,
         );
-        let caller = match caller.await {
-            Ok(caller) => caller,
+        let Admitted { caller, allowed } = match admitting.await {
+            Ok(admitted) => admitted,
             Err(problem) => return Err(problem_reply(problem)),
         };
         let permit = match route.access {
@@ -264,10 +271,20 @@ impl PortService {
         if port == PortKind::Admin || route.access == RouteAccess::Public {
             request.gate.never_wait();
         }
-        request.gate.permit = permit;
+        request.gate.permit = match &allowed {
+            Allowed::Everything => permit,
+            Allowed::OnlyFinishing(limited) => Err(limited.limit),
+        };
         request.gate.connection = received.connection.cloned();
         request.details = record.details();
-        let reply = (route.handler)(request).await.map_err(problem_reply)?;
+        let handled = (route.handler)(request).await;
+        let reply = handled.map_err(|problem| match &allowed {
+            // The owner that has refused the rest of the request knows only the name of the limit.
+            Allowed::OnlyFinishing(limited) if problem.code == Code::RateLimited => {
+                problem_reply(problem.with_rate_limit(limited))
+            }
+            _ => problem_reply(problem),
+        })?;
         Ok(match accepted.filter(|_| reply.code.is_none()) {
             Some(media_type) => reply.with_content_type(media_type),
             None => reply,
@@ -348,14 +365,20 @@ async fn admit_caller(
     certificate: Option<&ClientCertificate>,
     started_at: Instant,
     record: &RequestRecord<'_>,
-) -> Result<Caller, Problem> {
+) -> Result<Admitted, Problem> {
     let ticket = match route.access {
-        RouteAccess::Public => return Ok(Caller::UNRESTRICTED),
+        RouteAccess::Public => {
+            return Ok(Admitted {
+                caller: Caller::UNRESTRICTED,
+                allowed: Allowed::Everything,
+            });
+        }
         RouteAccess::PrincipalsOrTicket => take_parameter(http, "ticket"),
         RouteAccess::Principals
         | RouteAccess::PrincipalsOrSignature
         | RouteAccess::OwnIdentity
-        | RouteAccess::Admin(_) => None,
+        | RouteAccess::Admin(_)
+        | RouteAccess::AdminOrPrincipals(_) => None,
     };
     let credentials = HttpCredentials {
         http: &*http,
@@ -391,9 +414,9 @@ async fn admit_caller(
     record.set_caller(&caller);
     // Before the right is checked: otherwise, refused requests would have no limit, and each of them
     // can be a line in the audit log.
-    state.limits.count_request(&caller)?;
+    let allowed = state.limits.count_request(&caller, route.purpose())?;
     route.check_caller(&caller, Entrance::of(port, http.headers(), state))?;
-    Ok(caller)
+    Ok(Admitted { caller, allowed })
 }
 
 /// Runs the work, and turns a panic into an internal error.

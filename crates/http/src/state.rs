@@ -14,6 +14,7 @@ use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, credentials};
 use crate::readiness::ReadinessLog;
 use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
+use crate::shared_results::SharedResults;
 use crate::tls::PeerConnector;
 
 /// The [`Services`], to which it dereferences, with what the ports need in addition. A process has
@@ -33,6 +34,7 @@ pub struct AppState {
     pub streams: OpenStreams,
     /// The last result of the readiness probes.
     pub readiness: ReadinessLog,
+    pub shared_results: SharedResults,
 
     /// The client for other nodes.
     pub peers: PeerClient,
@@ -61,6 +63,7 @@ impl AppState {
             http_metrics: HttpMetrics::register(metrics)?,
             streams: OpenStreams::register(max_streams, metrics)?,
             readiness: ReadinessLog::default(),
+            shared_results: SharedResults::default(),
             peers: PeerClient::new(
                 &config.cluster,
                 connector,

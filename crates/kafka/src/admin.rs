@@ -79,7 +79,7 @@ pub struct GroupDescription {
 #[derive(Clone, Debug)]
 pub struct MemberDescription {
     pub member_id: String,
-    /// Its `group.instance.id`. For a session, this is the `consumer_id`.
+    /// Its `group.instance.id`. For a session, it is derived from its id.
     pub instance_id: Option<String>,
     pub client_id: String,
     pub host: String,
@@ -341,12 +341,14 @@ impl Admin<'_> {
     /// Deletes a group without members. It is no error if there is none.
     ///
     /// # Errors
-    /// If Kafka refuses the request or does not respond in time, or the broker is the embedded one.
+    /// [`Error::GroupHasMembers`]. If Kafka refuses the request or does not respond in time, or the
+    /// broker is the embedded one.
     pub async fn delete_group(&self, group: GroupId) -> Result<(), Error> {
         self.require_real_broker("delete groups")?;
         self.run(move |cluster, deadline| {
             match ffi::delete_group(cluster.native(), group.as_str(), deadline.remaining()) {
                 Err(Code::GroupIdNotFound) => Ok(()),
+                Err(Code::NonEmptyGroup) => Err(Error::GroupHasMembers),
                 deleted => deleted.map_err(code_to_error),
             }
         })

@@ -8,6 +8,7 @@
 //!   kafka.rs   what they share, and questions about the cluster
 //!   admin.rs   describes brokers, topics and groups; creates and deletes topics
 //!   inspect.rs what the ACLs allow, and other requests that librdkafka lacks
+//!   next_records.rs  the timestamps of the records at given offsets
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
 //! ```
@@ -28,6 +29,7 @@ pub mod member;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod mock_broker;
+mod next_records;
 mod producer;
 mod reader;
 mod sample_broker;
@@ -45,6 +47,7 @@ pub use inspect::{AclOperation, TopicAcls};
 pub use kafka::Kafka;
 pub use lost_commits::LostCommits;
 pub use member::{Cursor, SessionMetadata, initial_cursor};
+pub use next_records::{LogPosition, NextRecord, NextRecords};
 pub use producer::transaction;
 pub use producer::{
     Compression, Converter, Delivery, NewRecord, ProduceRequest, ProducerConfig, ProducerRecord,
@@ -53,6 +56,6 @@ pub use producer::{
 };
 pub use reader::{
     Fetched, FetchedPartitions, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader,
-    TailRecords, TailWriter, TopicLog, TopicTail, WantedOffsets,
+    TailBody, TailRecords, TailWriter, TopicLog, TopicTail, WantedOffsets,
 };
 pub use sample_broker::SampleBroker;

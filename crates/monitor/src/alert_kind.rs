@@ -89,6 +89,7 @@ pub enum AlertKind {
     // Limits
     NodeBusy,
     Overloaded,
+    Throttled,
     ConnectionsNearLimit,
     NodeNearlyFull,
     StreamsNearLimit,

@@ -12,11 +12,11 @@ use std::time::Duration;
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
-use sluice_actors::SessionStatus;
+use sluice_actors::LeftOutTopics;
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
 use sluice_types::{
-    ConsumerId, GroupId, NodeName, QueueName, SessionSpec, TopicName, TopicSelector,
+    ConsumerId, GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector,
 };
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
@@ -54,6 +54,10 @@ pub struct Alert {
     /// The session that `detail` describes. Other sessions of its group may have the same alert.
     #[schema(value_type = Option<String>, required)]
     pub consumer_id: Option<ConsumerId>,
+    /// The principal of that session, or else of the group's current or last sessions. `null` without
+    /// access control, and if the alert is not about a group.
+    #[schema(value_type = Option<String>, required)]
+    pub principal: Option<PrincipalName>,
     /// With `crash_loop`, the record that the clients have named. Absent if it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -81,6 +85,7 @@ pub(crate) fn critical(kind: AlertKind, detail: impl Into<String>) -> Alert {
         group_id: None,
         queue: None,
         consumer_id: None,
+        principal: None,
         failed_record: None,
         message_detail: None,
     }
@@ -113,6 +118,15 @@ impl Alert {
         self
     }
 
+    /// Returns an alert that stands for those that can hide others, and says nothing about nodes.
+    pub fn in_place_of_hiding(alerts: &[Self]) -> Option<Self> {
+        let hiding = alerts.iter().filter(|it| it.kind.hides_others());
+        let severity = hiding.map(|it| it.severity).min()?;
+        let detail =
+            "Part of the cluster is unavailable or not checked yet, so alerts may be missing.";
+        Some(info(AlertKind::NotMeasured, detail).with_severity(severity.max(Severity::Warning)))
+    }
+
     /// Combines the responses of all nodes to a [`AlertsQuery`], the most serious first. A node
     /// without a response is an alert too.
     pub fn of_cluster(
@@ -125,12 +139,12 @@ impl Alert {
     }
 }
 
-/// Keeps one alert of each kind for a group or a queue, and lists nodes with the same sentence
-/// together.
+/// Keeps one alert of each kind for a queue, and for each principal in a group. Lists nodes with the
+/// same sentence together.
 fn merge(alerts: impl IntoIterator<Item = Alert>) -> Vec<Alert> {
     let mut merged = BTreeMap::new();
     for it in alerts {
-        let subject = (it.group_id.clone(), it.queue.clone());
+        let subject = (it.group_id.clone(), it.queue.clone(), it.principal.clone());
         let sentence = (!it.nodes.is_empty()).then(|| it.detail.clone());
         let key = (it.severity, subject, it.kind, sentence);
         let known = merged.entry(key).or_insert_with(|| it.clone());
@@ -199,13 +213,15 @@ impl Monitor {
         found.extend(of_volume);
         let of_overload = self.overload.check();
         found.extend(of_overload.map(|alert| alert.of_nodes(vec![name.clone()])));
+        let is_link_broken = !snapshot.unreachable_nodes.is_empty();
+        self.is_link_broken.store(is_link_broken, Ordering::Relaxed);
         self.find_crash_loops();
         found.extend(self.alerts_of_sessions());
         if self.parts.identity.is_first(&nodes) {
             let is_measured = self.has_measured();
             let max_age = self.parts.max_age_ms();
             let mut measured = self.alerts_of_queues();
-            measured.extend(self.alerts_of_groups());
+            measured.extend(self.with_principals(self.alerts_of_groups()));
             let mut findings = self.findings.lock();
             findings.complete(&mut measured, is_measured, max_age, now.as_millis());
             found.extend(measured);
@@ -246,11 +262,12 @@ impl Monitor {
                 let spec = &session.spec;
                 let alerts = [
                     diagnosis.and_then(of_diagnosis),
-                    of_left_out_topics(status),
+                    of_left_out_topics(&status.left_out, &status.unsubscribed),
                     of_topic_count(spec.options.selector.as_ref(), spec.topics.len()),
                 ];
                 for mut it in alerts.into_iter().flatten() {
                     it.consumer_id = Some(session.id.clone());
+                    it.principal = spec.principal.as_ref().map(|it| it.name.clone());
                     found.push(it.of_group(&session.spec.group_id));
                 }
             } else if session.is_active() {
@@ -273,22 +290,22 @@ impl Monitor {
     }
 }
 
-fn of_left_out_topics(status: &SessionStatus) -> Option<Alert> {
+fn of_left_out_topics(left_out: &LeftOutTopics, unsubscribed: &[TopicName]) -> Option<Alert> {
     let mut reasons = Vec::new();
-    if !status.left_out.unreadable.is_empty() {
-        let topics = name_topics(&status.left_out.unreadable);
+    if !left_out.unreadable.is_empty() {
+        let topics = name_topics(&left_out.unreadable);
         reasons.push(format!(
             "The pattern matches {topics}, which Kafka's ACLs do not let the session read."
         ));
     }
-    if status.left_out.over_limit > 0 {
-        let topics = counted(status.left_out.over_limit as u64, "topic");
+    if left_out.over_limit > 0 {
+        let topics = counted(left_out.over_limit as u64, "topic");
         reasons.push(format!(
             "The pattern matches {topics} more than a session can read."
         ));
     }
-    if !status.unsubscribed.is_empty() {
-        let topics = name_topics(&status.unsubscribed);
+    if !unsubscribed.is_empty() {
+        let topics = name_topics(unsubscribed);
         reasons.push(format!("The group's leader has assigned partitions of {topics} to the session, which has not subscribed to them. Nobody reads them."));
     }
     (!reasons.is_empty()).then(|| warning(AlertKind::TopicsLeftOut, reasons.join(" ")))
@@ -322,6 +339,7 @@ pub(crate) fn of_diagnosis(diagnosis: Diagnosis) -> Option<Alert> {
         Cause::SharedId => warning(AlertKind::SharedId, detail),
         Cause::CrashLoop => warning(AlertKind::CrashLoop, detail),
         Cause::Joining => warning(AlertKind::Joining, detail),
+        Cause::Throttled => warning(AlertKind::Throttled, detail),
         Cause::NotPolling => warning(AlertKind::NotPolling, detail),
         Cause::Hanging => warning(AlertKind::Hanging, detail),
         Cause::NotCommitting => warning(AlertKind::NotCommitting, detail),
@@ -341,13 +359,14 @@ pub(crate) struct AlertMetric {
     /// 1 for each alert that this node has found, as in the console and at /api/alerts
     #[metric(
         name = "sluice_alert",
-        labels("kind", "severity", "node_name", "group", "queue")
+        labels("kind", "severity", "node_name", "group", "queue", "principal")
     )]
     alerts: IntGaugeVec,
 }
 
 impl AlertMetric {
-    /// Replaces all series. The most serious alerts get the labels of their groups and queues.
+    /// Replaces all series. The most serious alerts get the labels of their groups, queues and
+    /// principals.
     pub(crate) fn set(&self, alerts: &[Alert], max_groups: usize) {
         self.alerts.reset();
         let mut named = 0;
@@ -355,7 +374,8 @@ impl AlertMetric {
             named += usize::from(it.group_id.is_some() || it.queue.is_some());
             let group = it.group_id.as_ref().map(GroupId::as_str);
             let queue = it.queue.as_ref().map(QueueName::as_str);
-            let [group, queue] = [group, queue].map(|name| match name {
+            let principal = it.principal.as_ref().map(PrincipalName::as_str);
+            let [group, queue, principal] = [group, queue, principal].map(|name| match name {
                 Some(name) if named <= max_groups => name,
                 Some(_) => OTHER,
                 None => "",
@@ -367,7 +387,14 @@ impl AlertMetric {
             };
             let nodes = it.nodes.iter().map(|node| node.as_str());
             for node in nodes.chain(it.nodes.is_empty().then_some("")) {
-                let labels = [<&str>::from(it.kind), severity, node, group, queue];
+                let labels = [
+                    <&str>::from(it.kind),
+                    severity,
+                    node,
+                    group,
+                    queue,
+                    principal,
+                ];
                 self.alerts.with_label_values(&labels).set(1);
             }
         }
@@ -385,6 +412,30 @@ mod tests {
         assert_eq!(kind(Some(&pattern), 799), None);
         assert_eq!(kind(Some(&pattern), 800), Some(AlertKind::TopicsNearLimit));
         assert_eq!(kind(None, 1_000), None, "named topics do not grow");
+    }
+
+    #[test]
+    fn each_principal_in_a_group_keeps_its_alert() {
+        let group = "shared".parse().unwrap();
+        let of_principal = |name: &str| Alert {
+            principal: name.parse().ok(),
+            ..warning(AlertKind::NotPolling, "").of_group(&group)
+        };
+        let merged = merge(["shop", "billing", "shop"].map(of_principal));
+        let principals = merged.iter().flat_map(|it| &it.principal);
+        let names = Vec::from_iter(principals.map(PrincipalName::as_str));
+        assert_eq!(names, ["billing", "shop"]);
+    }
+
+    #[test]
+    fn topics_beyond_the_limit_of_a_session_are_an_alert() {
+        let mut left_out = LeftOutTopics::default();
+        assert!(of_left_out_topics(&left_out, &[]).is_none());
+        left_out.over_limit = 2;
+        let alert = of_left_out_topics(&left_out, &[]).unwrap();
+        assert_eq!(alert.kind, AlertKind::TopicsLeftOut);
+        let expected = "The pattern matches 2 topics more than a session can read.";
+        assert_eq!(alert.detail, expected);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use sluice_actors::SlowClient;
 use sluice_types::TopicPartition;
 use utoipa::ToSchema;
 
-use crate::FailedRecord;
+use crate::{FailedRecord, throttling};
 
 /// How long a session may stand still or lag before that is reported.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -23,6 +23,7 @@ pub enum Cause {
     SharedId,
     CrashLoop,
     Joining,
+    Throttled,
     NotPolling,
     Hanging,
     NotCommitting,
@@ -55,7 +56,13 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) slow_client: Option<SlowClient>,
     pub(crate) joining_for: Duration,
     pub(crate) without_partitions_for: Duration,
+    /// Whether a rate limit has recently refused polls of its principal in its group.
+    pub(crate) is_throttled: bool,
     pub(crate) idle_for: Duration,
+    /// Whether most of its timeout has passed, which can be shorter than [`PATIENCE`].
+    pub(crate) is_near_expiry: bool,
+    /// Whether its node cannot reach another one, through which its client may send requests.
+    pub(crate) is_link_broken: bool,
     /// The time since the last poll. Libraries renew a session while their handler runs.
     pub(crate) not_polled_for: Duration,
     /// The time since a commit last changed an offset.
@@ -67,8 +74,10 @@ pub(crate) struct Symptoms<'a> {
     /// The sentence about a transaction that is open in that partition.
     pub(crate) open_transaction: Option<String>,
     pub(crate) awaits_schema: bool,
-    /// The age of the oldest record that was not delivered.
+    /// How long this node has seen the oldest record that was not delivered.
     pub(crate) unread_for: Duration,
+    /// The age of the oldest record of its lag.
+    pub(crate) behind: Duration,
     pub(crate) lag: i64,
 }
 
@@ -97,9 +106,17 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
         (Cause::NoPartitions, detail.to_owned())
     } else if seen.lag == 0 {
         return None;
-    } else if seen.idle_for >= PATIENCE {
+    } else if seen.is_throttled {
+        (Cause::Throttled, throttling::DETAIL.to_owned())
+    } else if seen.idle_for >= PATIENCE || seen.is_near_expiry {
         let time = rounded(seen.idle_for);
-        let detail = format!("The client does not poll: its last request was {time} ago.");
+        let detail = if seen.is_link_broken {
+            format!(
+                "No request has arrived for {time}. A link between nodes is broken, so the client may not be the cause."
+            )
+        } else {
+            format!("The client does not poll: its last request was {time} ago.")
+        };
         (Cause::NotPolling, detail)
     } else if stands_for >= PATIENCE {
         let detail = format!(
@@ -144,8 +161,8 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
         (Cause::TooSlow, detail)
     } else if seen.unread_for >= PATIENCE {
         let detail = format!(
-            "The client works, but is behind: its next record has waited {}.",
-            rounded(seen.unread_for)
+            "The client works, but is behind by {}.",
+            rounded(seen.behind.max(seen.unread_for))
         );
         (Cause::TooSlow, detail)
     } else {
@@ -191,7 +208,7 @@ mod tests {
         seen.idle_for = PATIENCE / 2;
         assert_eq!(cause(&seen), None);
         type Add = fn(&mut Symptoms<'_>);
-        let steps: [(Add, Cause); 11] = [
+        let steps: [(Add, Cause); 12] = [
             (|it| it.unread_for = PATIENCE, Cause::TooSlow),
             (
                 |it| it.open_transaction = Some(String::new()),
@@ -203,6 +220,7 @@ mod tests {
                 Cause::Hanging,
             ),
             (|it| it.idle_for = PATIENCE, Cause::NotPolling),
+            (|it| it.is_throttled = true, Cause::Throttled),
             (
                 |it| it.without_partitions_for = PATIENCE,
                 Cause::NoPartitions,
@@ -217,6 +235,41 @@ mod tests {
             add(&mut seen);
             assert_eq!(cause(&seen), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_silent_client_is_named_before_its_session_expires_but_not_blamed_for_a_broken_link() {
+        let mut seen = Symptoms {
+            lag: 5,
+            idle_for: Duration::from_secs(20),
+            is_near_expiry: true,
+            ..Symptoms::default()
+        };
+        let detail = diagnose(&seen).unwrap().detail;
+        assert!(detail.starts_with("The client does not poll"), "{detail}");
+        seen.is_link_broken = true;
+        let detail = diagnose(&seen).unwrap().detail;
+        assert!(detail.contains("link between nodes"), "{detail}");
+    }
+
+    #[test]
+    fn a_client_whose_responses_are_limited_is_too_slow_even_if_its_sessions_have_expired() {
+        let advice = |max_records| {
+            let seen = Symptoms {
+                lag: 5,
+                crash_loop: Some(crash_loop()),
+                slow_client: Some(SlowClient {
+                    time_per_record: Duration::from_secs(2),
+                    max_records,
+                }),
+                ..Symptoms::default()
+            };
+            let diagnosis = diagnose(&seen).unwrap();
+            assert_eq!(diagnosis.cause, Cause::TooSlow);
+            diagnosis.detail
+        };
+        assert!(advice(1).ends_with("Raise session_timeout_ms."));
+        assert!(advice(7).contains("Set max_records to 7 or less"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Keeps the recent events of the whole cluster.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use crate::GroupReading;
 const MAX_EVENTS: usize = 20_000;
 
 /// What has happened. `other` is a kind that only a newer release knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
     Created,
@@ -32,6 +32,7 @@ pub enum EventKind {
     Uncommitted,
     Expired,
     Ended,
+    GroupDeleted,
     NodeAlive,
     NodeDraining,
     NodeExcluded,
@@ -58,7 +59,7 @@ pub enum EventKind {
     Other,
 }
 
-/// Something that has happened to a session, a queue or a node.
+/// Something that has happened to a session, a group, a queue or a node.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     /// The id of the event. It is the same on all nodes.
@@ -73,17 +74,22 @@ pub struct Event {
     /// The node that it is about, or that ran the session or the queue, or served the request.
     #[schema(value_type = String)]
     pub node: NodeName,
-    /// The session; `null` if the event is about a queue or a node.
+    /// The session; `null` if the event is about a group, a queue or a node.
     #[schema(value_type = Option<String>, required)]
     pub consumer_id: Option<ConsumerId>,
     #[schema(value_type = Option<String>, required)]
     pub group_id: Option<GroupId>,
     #[schema(value_type = Option<String>, required)]
     pub queue: Option<QueueName>,
-    /// Who has created the session, or acted on the messages of the queue; `null` without access
-    /// control.
+    /// Who has created the session, deleted the group, or acted on the messages of the queue; `null`
+    /// without access control.
     #[schema(value_type = Option<String>, required)]
     pub principal: Option<PrincipalName>,
+    /// The topics of the first partitions that the session has got or lost, or in which its offsets
+    /// were reset. They include all that `detail` names. Absent with other kinds.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[schema(value_type = Vec<String>, required = false)]
+    pub topics: BTreeSet<TopicName>,
     /// What the session has read. Only if it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -277,6 +283,7 @@ mod tests {
                 group_id: None,
                 queue: None,
                 principal: principal.parse().ok(),
+                topics: BTreeSet::new(),
                 reading: None,
                 uncommitted: None,
                 failed_record: None,

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::groups::GroupLags;
 use crate::measured::Measurement;
 use crate::rates::NodeSample;
+use crate::throttling::Refusals;
 use crate::{Event, Monitor};
 
 const RECENT_MS: i64 = 30_000;
@@ -58,6 +59,7 @@ pub struct EventBatch {
     events: Vec<Arc<Event>>,
     last_number: u64,
     samples: Vec<NodeSample>,
+    throttled: Refusals,
 }
 
 impl Monitor {
@@ -84,6 +86,7 @@ impl Monitor {
             events,
             last_number,
             samples,
+            throttled: self.throttling.refusals(),
         }
     }
 
@@ -93,6 +96,7 @@ impl Monitor {
         let mut has_all = false;
         loop {
             self.recorder.note_nodes();
+            self.throttling.forget_old(self.now());
             sleep(PAUSE).await;
             let mut nodes = self.registry().nodes();
             nodes.retain(|it| it.state != NodeState::Dead && !self.parts.identity.is(&it.id));
@@ -153,6 +157,7 @@ impl Monitor {
         for event in batch.events {
             self.events().add(event, false);
         }
+        self.throttling.add(batch.throttled, self.now());
         let mut samples = self.samples.lock();
         batch.samples.into_iter().for_each(|it| samples.add(it));
         Some(batch.last_number)

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use prometheus::IntGaugeVec;
+use prometheus::{GaugeVec, IntGaugeVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::needed_rights;
-use sluice_kafka::Error;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_kafka::client::LogBounds;
+use sluice_kafka::{Error, LogPosition};
 use sluice_raft::Session;
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -28,10 +28,9 @@ use crate::backlogs::{LARGE, SHRINK_TIME};
 use crate::diagnosis::{PATIENCE, rounded};
 use crate::log_ends::LogEnds;
 use crate::measured::Measurement;
-use crate::{AlertKind, Backlog, Monitor, OTHER, counted, millis};
+use crate::record_ages::{Reader, ReaderPosition};
+use crate::{AlertKind, Backlog, Monitor, OTHER, Period, counted, millis};
 
-/// For how many milliseconds after its last session a group is measured.
-const RETENTION_MS: i64 = 6 * 3_600_000;
 /// After this time, the lag of the remaining groups of a round is unknown.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// For so many groups Kafka is asked at the same time.
@@ -52,6 +51,9 @@ pub struct GroupReading {
     /// The Kafka user of the access file; `null` for the node's own.
     #[schema(value_type = Option<String>, required)]
     pub kafka_user: Option<KafkaUserName>,
+    /// When those that have ended were used; `null` if none has ended.
+    #[schema(required)]
+    pub period: Option<Period>,
 }
 
 impl GroupReading {
@@ -61,6 +63,7 @@ impl GroupReading {
             topics: topics.into_iter().cloned().collect(),
             subscribed: session.mode == AssignmentMode::Subscribed,
             kafka_user: session.spec.kafka_user.clone(),
+            period: None,
         }
     }
 
@@ -68,10 +71,12 @@ impl GroupReading {
         KafkaIdentity::shared(self.kafka_user.clone())
     }
 
-    fn add(&mut self, later: &Self) {
+    pub fn add(&mut self, later: &Self) {
         self.topics.extend(later.topics.iter().cloned());
         self.subscribed |= later.subscribed;
         self.kafka_user.clone_from(&later.kafka_user);
+        let periods = self.period.into_iter().chain(later.period);
+        self.period = periods.reduce(Period::join);
     }
 }
 
@@ -90,7 +95,7 @@ pub struct GroupPartition {
     /// The records in the log after the committed offset; without one, all of them. `null` if `end` is.
     #[schema(required)]
     pub lag_records: Option<i64>,
-    /// How long the oldest of them has been in the log at least, in milliseconds; `null` if `end` is.
+    /// The age of the first of them, in milliseconds; `null` if `end` is.
     #[schema(required)]
     pub lag_ms: Option<u64>,
     /// Why `end` is not known, or `null`.
@@ -98,20 +103,45 @@ pub struct GroupPartition {
     pub error: Option<String>,
 }
 
+/// A group's partitions before the ages of their next records are known, and the alerts that they show.
+struct GroupOffsets {
+    partitions: Vec<(ReaderPosition, GroupPartition)>,
+    alerts: Vec<Alert>,
+}
+
+impl GroupOffsets {
+    fn positions(&self) -> impl Iterator<Item = ReaderPosition> {
+        self.partitions.iter().map(|(position, _)| position.clone())
+    }
+}
+
+/// The lag of a group in one topic.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct TopicLag {
+    records: i64,
+    /// The highest age of a partition's next record, in milliseconds.
+    age_ms: u64,
+}
+
+impl TopicLag {
+    fn add(&mut self, other: Self) {
+        self.records += other.records;
+        self.age_ms = self.age_ms.max(other.age_ms);
+    }
+}
+
 /// The lag of a group.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct GroupLag {
-    /// In records, for each topic; `None` if Kafka has not told.
-    topics: Option<BTreeMap<TopicName, i64>>,
-    lag_ms: u64,
+    /// `None` if Kafka has not told.
+    topics: Option<BTreeMap<TopicName, TopicLag>>,
     /// What its partitions show.
     alerts: Vec<Alert>,
 }
 
 impl GroupLag {
     fn of(partitions: Vec<GroupPartition>, mut alerts: Vec<Alert>) -> Self {
-        let mut topics = BTreeMap::new();
-        let mut lag_ms = 0;
+        let mut topics = BTreeMap::<_, TopicLag>::new();
         for it in partitions {
             if let Some(error) = it.error {
                 let topic = it.topic;
@@ -123,12 +153,13 @@ impl GroupLag {
                     ..Self::default()
                 };
             }
-            *topics.entry(it.topic).or_default() += it.lag_records.unwrap_or(0);
-            lag_ms = it.lag_ms.unwrap_or(0).max(lag_ms);
+            topics.entry(it.topic).or_default().add(TopicLag {
+                records: it.lag_records.unwrap_or(0),
+                age_ms: it.lag_ms.unwrap_or(0),
+            });
         }
         Self {
             topics: Some(topics),
-            lag_ms,
             alerts,
         }
     }
@@ -162,11 +193,12 @@ impl GroupLag {
     }
 
     pub fn records(&self) -> Option<i64> {
-        Some(self.topics.as_ref()?.values().sum())
+        Some(self.topics.as_ref()?.values().map(|lag| lag.records).sum())
     }
 
     pub fn millis(&self) -> Option<u64> {
-        self.topics.as_ref().map(|_| self.lag_ms)
+        let ages = self.topics.as_ref()?.values().map(|lag| lag.age_ms);
+        Some(ages.max().unwrap_or(0))
     }
 
     /// `is_large` says whether the lag has not fallen for long.
@@ -175,7 +207,7 @@ impl GroupLag {
         let records = counted(count, "record");
         let time = rounded(SHRINK_TIME);
         // A busy group always has many records between two commits.
-        if self.lag_ms < millis(PATIENCE) {
+        if self.millis()? < millis(PATIENCE) {
             return None;
         }
         // A client that crashes has no session most of the time, and the loop names the cause.
@@ -183,7 +215,7 @@ impl GroupLag {
         if !has_sessions && !crashes {
             let detail = format!("It has no session, and a lag of {records}.");
             let alert = warning(AlertKind::NoSessions, detail);
-            // Many groups are used only once.
+            // Some clients run only from time to time.
             return Some(if count > LARGE {
                 alert
             } else {
@@ -234,17 +266,10 @@ pub(crate) type GroupLags = BTreeMap<GroupId, GroupLag>;
 impl Monitor {
     /// Returns the groups that have sessions, or have had some recently.
     pub fn recent_groups(&self) -> BTreeMap<GroupId, GroupReading> {
-        let since = self.now().as_millis() - RETENTION_MS;
-        let (ends, _) = self.events().select(0, |it| it.is_end() && it.at > since);
         let mut groups = BTreeMap::<GroupId, GroupReading>::new();
-        for end in ends {
-            if let (Some(group), Some(reading)) = (&end.group_id, &end.reading) {
-                groups.entry(group.clone()).or_default().add(reading);
-            }
-        }
-        for session in self.registry().list(None, None, usize::MAX) {
-            let group = groups.entry(session.spec.group_id.clone()).or_default();
-            group.add(&GroupReading::of(&session));
+        for session in self.recent_sessions(|_| true) {
+            let group = groups.entry(session.group).or_default();
+            group.add(&session.reading);
         }
         groups
     }
@@ -283,8 +308,12 @@ impl Monitor {
     ///
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
-    pub async fn committed_topics(&self, group: &GroupId) -> Result<BTreeSet<TopicName>, Error> {
-        let admin = self.admin(GroupReading::default().identity());
+    pub async fn committed_topics(
+        &self,
+        group: &GroupId,
+        reading: &GroupReading,
+    ) -> Result<BTreeSet<TopicName>, Error> {
+        let admin = self.admin(reading.identity());
         match admin.committed(group.clone(), None).await {
             Ok(commits) => Ok(commits.topics().keys().cloned().collect()),
             Err(Error::Unsupported(_)) => Ok(BTreeSet::new()),
@@ -304,7 +333,22 @@ impl Monitor {
         let topics = reading.topics.clone();
         let user = reading.kafka_user.clone();
         let logs = self.log_bounds(topics, user).await?;
-        Ok(self.partitions_within(group, reading, &logs).await?.0)
+        let offsets = self.offsets_within(group, reading, &logs).await?;
+        let positions = Vec::from_iter(offsets.positions());
+        self.look_up_timestamps(&positions).await;
+        Ok(self.with_ages(&offsets))
+    }
+
+    fn with_ages(&self, offsets: &GroupOffsets) -> Vec<GroupPartition> {
+        let mut partitions = Vec::new();
+        for (position, partition) in &offsets.partitions {
+            let age = self.record_age(&position.reader, &position.at);
+            partitions.push(GroupPartition {
+                lag_ms: partition.end.and(Some(millis(age))),
+                ..partition.clone()
+            });
+        }
+        partitions
     }
 
     /// Asks Kafka where logs begin and end. The ends include open transactions.
@@ -367,13 +411,12 @@ impl Monitor {
         producers
     }
 
-    /// Returns the partitions of a group, and the alerts that they show.
-    async fn partitions_within(
+    async fn offsets_within(
         &self,
         group: &GroupId,
         reading: &GroupReading,
         logs: &Logs,
-    ) -> Result<(Vec<GroupPartition>, Vec<Alert>), Error> {
+    ) -> Result<GroupOffsets, Error> {
         let mut partitions = Partitions::new();
         for topic in &reading.topics {
             let logs = logs.topics().get(topic).into_iter().flatten();
@@ -386,7 +429,6 @@ impl Monitor {
         let asking = admin.committed(group.clone(), Some(partitions.clone()));
         let commits = asking.await?;
         let ends = self.log_ends.lock();
-        let now = Instant::now();
         let mut described = Vec::new();
         let mut alerts = Vec::new();
         let mut next = PartitionMap::new();
@@ -404,15 +446,24 @@ impl Monitor {
             alerts.extend(transaction.map(|detail| warning(AlertKind::OpenTransaction, detail)));
             next.insert(&it, done);
             let end = log.end.as_ref().ok().map(|end| end.get());
-            described.push(GroupPartition {
+            let position = ReaderPosition {
+                reader: Reader::Group(group.clone()),
+                kafka_user: reading.kafka_user.clone(),
+                at: LogPosition {
+                    partition: it.clone(),
+                    offset: done,
+                },
+            };
+            let partition = GroupPartition {
                 committed: committed.map(i64::from),
                 end,
                 lag_records: end.map(|end| (end - done.get()).max(0)),
-                lag_ms: end.map(|_| millis(ends.age(&it, done, now))),
+                lag_ms: None,
                 error: log.end.as_ref().err().cloned(),
                 partition: it.partition.get(),
                 topic: it.topic,
-            });
+            };
+            described.push((position, partition));
         }
         drop(ends);
         // With the reset policy `latest`, a group can stop at a record before its first commit.
@@ -423,7 +474,10 @@ impl Monitor {
         alerts.extend(crash_loop.and_then(of_diagnosis));
         alerts.sort_by_key(|alert| alert.kind);
         alerts.dedup_by_key(|alert| alert.kind);
-        Ok((described, alerts))
+        Ok(GroupOffsets {
+            partitions: described,
+            alerts,
+        })
     }
 
     pub(crate) async fn measure_groups(&self) -> GroupLags {
@@ -434,8 +488,7 @@ impl Monitor {
             let of_user = by_user.entry(group.1.kafka_user.clone()).or_default();
             of_user.push(group);
         }
-        let mut lags = GroupLags::new();
-        let served = self.groups_with_sessions();
+        let mut measured = Vec::new();
         for (user, groups) in by_user {
             let topics = groups.iter().flat_map(|(_, reading)| &reading.topics);
             let topics = topics.cloned().collect();
@@ -444,23 +497,29 @@ impl Monitor {
                 let mut asking = Vec::new();
                 for &(group, reading) in next {
                     let logs = &logs;
-                    let has_sessions = served.contains(group);
                     asking.push(async move {
-                        let measured = match logs {
+                        let offsets = match logs {
                             Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
-                            Ok(logs) => self.partitions_within(group, reading, logs).await,
+                            Ok(logs) => self.offsets_within(group, reading, logs).await,
                             Err(error) => Err(error.clone()),
                         };
-                        let lag = match measured {
-                            Ok((partitions, alerts)) => GroupLag::of(partitions, alerts),
-                            Err(error) => GroupLag::unknown(&error, has_sessions),
-                        };
-                        (group.clone(), lag)
+                        (group, offsets)
                     });
                 }
-                let measured = join_all(asking).await;
-                lags.extend(measured);
+                measured.extend(join_all(asking).await);
             }
+        }
+        let known = measured.iter().flat_map(|(_, offsets)| offsets);
+        let positions = Vec::from_iter(known.flat_map(GroupOffsets::positions));
+        self.look_up_timestamps(&positions).await;
+        let served = self.groups_with_sessions();
+        let mut lags = GroupLags::new();
+        for (group, offsets) in measured {
+            let lag = match offsets {
+                Ok(offsets) => GroupLag::of(self.with_ages(&offsets), offsets.alerts),
+                Err(error) => GroupLag::unknown(&error, served.contains(group)),
+            };
+            lags.insert(group.clone(), lag);
         }
         let records = |lag: &GroupLag| lag.records().map(i64::unsigned_abs);
         let total = (
@@ -493,13 +552,22 @@ impl Monitor {
             return Vec::new();
         };
         let served = self.groups_with_sessions();
+        let groups = self.recent_groups();
+        let now = self.now().as_millis();
         let backlogs = self.backlogs.lock();
         let mut found = Vec::new();
         for (id, lag) in &lags.value {
             let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
-            let of_lag = lag.alert(served.contains(id), is_large);
+            let has_sessions = served.contains(id);
+            let of_lag = lag.alert(has_sessions, is_large);
             let alerts = lag.alerts.iter().cloned().chain(of_lag);
-            found.extend(alerts.map(|it| it.of_group(id)));
+            let alerts = alerts.map(|it| it.of_group(id));
+            match groups.get(id).and_then(|reading| reading.period) {
+                Some(period) if !has_sessions => {
+                    found.extend(alerts.filter_map(|alert| period.adjust_alert(alert, now)));
+                }
+                _ => found.extend(alerts),
+            }
         }
         found
     }
@@ -517,31 +585,41 @@ fn deleted_unread(partition: &TopicPartition, committed: Offset, first: Offset) 
     })
 }
 
-/// The metric for the lag of groups.
+/// The metrics for the lag of groups.
 #[derive(MetricStorage)]
 pub(crate) struct LagMetric {
     /// Records after the committed offsets of a group, reported by one node of the cluster
     #[metric(name = "sluice_group_lag_records", labels("group", "topic"))]
     records: IntGaugeVec,
+    /// Age of the oldest record after the committed offsets of a group, reported by one node of the cluster
+    #[metric(name = "sluice_group_lag_seconds", labels("group", "topic"))]
+    seconds: GaugeVec,
 }
 
 impl LagMetric {
     /// Replaces all series with those of the lags that this node reports now.
     pub(crate) fn set(&self, lags: Option<&Measurement<GroupLags>>, max_groups: usize) {
         self.records.reset();
+        self.seconds.reset();
         let Some(lags) = lags else { return };
         // No number of idle groups can take the series of one that lags.
         let mut groups: Vec<_> = lags.value.iter().collect();
         groups.sort_by_cached_key(|(_, lag)| Reverse(lag.records()));
+        let mut series = HashMap::<_, TopicLag>::new();
         for (rank, (group, lag)) in groups.into_iter().enumerate() {
-            for (topic, records) in lag.topics.iter().flatten() {
+            for (topic, lag) in lag.topics.iter().flatten() {
                 let labels = if rank < max_groups {
                     [group.as_str(), topic.as_str()]
                 } else {
                     [OTHER, OTHER]
                 };
-                self.records.with_label_values(&labels).add(*records);
+                series.entry(labels).or_default().add(*lag);
             }
+        }
+        for (labels, lag) in series {
+            let seconds = Duration::from_millis(lag.age_ms).as_secs_f64();
+            self.records.with_label_values(&labels).set(lag.records);
+            self.seconds.with_label_values(&labels).set(seconds);
         }
     }
 }
@@ -554,10 +632,9 @@ mod tests {
 
     #[test]
     fn a_lag_is_an_alert_without_sessions_or_if_it_stays_and_an_unknown_one_has_no_value() {
-        let found = |records, lag_ms, has_sessions, is_large| {
+        let found = |records, age_ms, has_sessions, is_large| {
             let lag = GroupLag {
-                topics: Some([("t".parse().unwrap(), records)].into()),
-                lag_ms,
+                topics: Some([("t".parse().unwrap(), TopicLag { records, age_ms })].into()),
                 alerts: Vec::new(),
             };
             let alert = lag.alert(has_sessions, is_large);
@@ -570,8 +647,16 @@ mod tests {
         assert_eq!(found(5_000, 60_000, false, true), "Warning no_sessions");
         assert_eq!(found(5, 60_000, false, false), "Info no_sessions");
         let crashing = GroupLag {
-            topics: Some([("t".parse().unwrap(), 5_000)].into()),
-            lag_ms: 60_000,
+            topics: Some(
+                [(
+                    "t".parse().unwrap(),
+                    TopicLag {
+                        records: 5_000,
+                        age_ms: 60_000,
+                    },
+                )]
+                .into(),
+            ),
             alerts: vec![warning(AlertKind::CrashLoop, "")],
         };
         assert!(crashing.alert(false, false).is_none());

@@ -8,6 +8,7 @@
 //!   snapshot.rs     the state of this node
 //!   node_rules.rs   the alerts of a node
 //!   overload.rs     which requests this node refuses because it is busy
+//!   throttling.rs   groups and queues whose clients are above their rate limit
 //!   crash_loops.rs  groups whose clients stop again and again
 //!   sessions.rs     the state of this node's sessions
 //!   diagnosis.rs    why a session lags
@@ -17,13 +18,17 @@
 //!   recorder.rs     turns changes into events
 //!   rates.rs        records and errors per second
 //!   exchange.rs     copies the events and rates of other nodes, so that they outlive these
+//!   recent_sessions.rs  the sessions of the last hours, and the deletion of their groups
 //!   groups.rs       the lag of consumer groups, also as a metric
+//!   group_principals.rs  the principal that an alert about a group names
 //!   queues.rs       the depths and alerts of queues
 //!   queue_rates.rs  how many of their messages finish and fail
 //!   queue_events.rs what has happened to queues
 //!   findings.rs     keeps their alerts while a measurement fails or the first node changes
 //!   backlogs.rs     lags and depths over time
-//!   log_ends.rs     since when records have been in a log
+//!   periods.rs      tells a group that was only tried from one that is in use
+//!   log_ends.rs     when logs have grown, and their open transactions
+//!   record_ages.rs  how old the next record of a group or a session is
 //!   measured.rs     keeps responses of Kafka, so that no request of an operator waits for them
 //! ```
 
@@ -38,19 +43,24 @@ mod diagnosis;
 mod events;
 mod exchange;
 mod findings;
+mod group_principals;
 mod groups;
 mod log_ends;
 mod measured;
 mod monitor;
 mod node_rules;
 mod overload;
+mod periods;
 mod queue_events;
 mod queue_rates;
 mod queues;
 mod rates;
+mod recent_sessions;
+mod record_ages;
 mod recorder;
 mod sessions;
 mod snapshot;
+mod throttling;
 mod workers;
 
 pub use alert_kind::AlertKind;
@@ -65,10 +75,13 @@ pub use groups::{GroupLag, GroupPartition, GroupReading};
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use overload::{Activity, Flow, Overload};
+pub use periods::Period;
 pub use queue_rates::{QueueRate, QueueRateHistoryQuery, QueueRatesQuery};
 pub use rates::RateSample;
+pub use recent_sessions::RecentSession;
 pub use sessions::{LiveSession, SessionDetail, SessionPartition};
 pub use snapshot::{NodeSnapshot, RequestErrors};
+pub use throttling::Throttling;
 pub use workers::{QueueWorkers, Worker, WorkerId};
 
 /// The label of groups and queues that have no series of their own.

@@ -1,5 +1,5 @@
-//! Records the end offsets of partitions over time. This gives a lag in seconds
-//! without reading a record, and without trusting the timestamps of producers.
+//! Records the end offsets of partitions over time. This limits how old a record can be, without
+//! reading it, and without trusting the timestamps of producers.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,12 +13,20 @@ use crate::diagnosis::rounded;
 /// With more ends of one log, the one is dropped without which ages change by the smallest fraction.
 const MAX_ENDS: usize = 64;
 /// How long a partition is remembered that nobody reports.
-const RETENTION: Duration = Duration::from_secs(15 * 60);
+pub(crate) const RETENTION: Duration = Duration::from_secs(15 * 60);
 /// How long a transaction may be open before that is reported.
 const TRANSACTION_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(crate) struct LogEnds(HashMap<TopicPartition, Log>);
+
+/// How long a record has been in its log, as far as this node has seen.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct AgeRange {
+    pub(crate) at_least: Duration,
+    /// [`Duration::MAX`] if the record was there when the node first saw the log.
+    pub(crate) at_most: Duration,
+}
 
 struct Log {
     /// Growing ends, each with the time at which it was first seen.
@@ -116,9 +124,26 @@ impl LogEnds {
 
     /// Returns how long the record at this offset has been in the log at least.
     pub(crate) fn age(&self, partition: &TopicPartition, offset: Offset, now: Instant) -> Duration {
-        let mut ends = self.0.get(partition).into_iter().flat_map(|log| &log.ends);
-        let first = ends.find(|(end, _)| *end > offset);
-        first.map_or(Duration::ZERO, |(_, at)| now.duration_since(*at))
+        self.age_range(partition, offset, now).at_least
+    }
+
+    /// Both limits are zero if no record is known at this offset.
+    pub(crate) fn age_range(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+        now: Instant,
+    ) -> AgeRange {
+        let mut at_most = Duration::MAX;
+        for (end, seen_at) in self.0.get(partition).into_iter().flat_map(|log| &log.ends) {
+            let elapsed = now.duration_since(*seen_at);
+            if *end > offset {
+                let at_least = elapsed;
+                return AgeRange { at_least, at_most };
+            }
+            at_most = elapsed;
+        }
+        AgeRange::default()
     }
 
     pub(crate) fn forget_unused(&mut self, now: Instant) {

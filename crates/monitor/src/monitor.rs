@@ -28,6 +28,7 @@ use crate::measured::{Measured, Measurement};
 use crate::node_rules::NodeRules;
 use crate::queues::{CheckedQueues, QueueMetrics};
 use crate::rates::Samples;
+use crate::record_ages::RecordAges;
 use crate::recorder::Recorder;
 use crate::sessions::Tracked;
 use crate::snapshot::SnapshotSource;
@@ -58,12 +59,15 @@ impl MonitorParts {
 pub struct Monitor {
     pub workers: crate::QueueWorkers,
     pub overload: crate::Overload,
+    pub throttling: crate::Throttling,
     /// The number of `cluster.peers` in the configuration as it is now.
     pub peer_count: AtomicUsize,
     pub(crate) parts: MonitorParts,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) tracked: Mutex<HashMap<ConsumerId, Tracked>>,
     pub(crate) log_ends: Mutex<LogEnds>,
+    /// If both are locked, `log_ends` is the first.
+    pub(crate) record_ages: Mutex<RecordAges>,
     pub(crate) samples: Mutex<Samples>,
     pub(crate) own_log_ends: Measured<()>,
     pub(crate) group_lags: Arc<Measured<GroupLags>>,
@@ -77,6 +81,8 @@ pub struct Monitor {
     pub(crate) has_all_rounds: AtomicBool,
     pub(crate) crash_loops: Mutex<CrashLoops>,
     pub(crate) node_rules: Mutex<NodeRules>,
+    /// Whether this node could not reach a running one when the rules were last applied.
+    pub(crate) is_link_broken: AtomicBool,
     /// The sessions that ran on no node when the rules were last applied.
     pub(crate) stopped_sessions: Mutex<BTreeSet<(ConsumerId, Epoch)>>,
     pub(crate) alerts: Arc<Measured<Vec<Alert>>>,
@@ -134,11 +140,13 @@ impl Monitor {
         Ok(Arc::new(Self {
             workers: crate::QueueWorkers::default(),
             overload: crate::Overload::register(metrics)?,
+            throttling: crate::Throttling::default(),
             peer_count: 0.into(),
             parts,
             recorder: Arc::new(recorder),
             tracked: Mutex::default(),
             log_ends: Mutex::default(),
+            record_ages: Mutex::default(),
             samples: Mutex::default(),
             own_log_ends: Measured::default(),
             group_lags,
@@ -150,6 +158,7 @@ impl Monitor {
             has_all_rounds: AtomicBool::new(false),
             crash_loops: Mutex::default(),
             node_rules: Mutex::default(),
+            is_link_broken: AtomicBool::new(false),
             stopped_sessions: Mutex::default(),
             alerts,
         }))

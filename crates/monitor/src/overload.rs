@@ -119,6 +119,12 @@ struct Refusals {
     last_at: Instant,
 }
 
+impl Refusals {
+    fn is_recent(&self) -> bool {
+        self.last_at.elapsed() < REPORTED_TIME
+    }
+}
+
 /// The record of the requests for which this node has had no time.
 pub struct Overload {
     metrics: OverloadMetrics,
@@ -160,10 +166,15 @@ impl Overload {
         }
     }
 
+    /// Returns whether this node has refused a request in the last minute.
+    pub fn is_busy(&self) -> bool {
+        self.recent.lock().values().any(Refusals::is_recent)
+    }
+
     /// Forgets the flows that are no longer refused, and returns the alert for the others.
     pub(crate) fn check(&self) -> Option<Alert> {
         let mut recent = self.recent.lock();
-        recent.retain(|_, refusals| refusals.last_at.elapsed() < REPORTED_TIME);
+        recent.retain(|_, refusals| refusals.is_recent());
         let (flow, _) = recent.iter().max_by_key(|(_, refusals)| refusals.count)?;
         let remedy = flow.remedy();
         let detail = format!(
@@ -191,7 +202,9 @@ mod tests {
         let detail = overload.check().unwrap().detail;
         let expected = "receive requests for the queue orders from shop. Raise max_records";
         assert!(detail.contains(expected), "{detail}");
+        assert!(overload.is_busy());
         tokio::time::advance(REPORTED_TIME).await;
+        assert!(!overload.is_busy());
         assert!(overload.check().is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! Turns the changes of queues, and what operators do with their messages, into events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -148,6 +148,7 @@ impl Monitor {
             group_id: None,
             queue: Some(queue.clone()),
             principal: None,
+            topics: BTreeSet::new(),
             reading: None,
             uncommitted: None,
             failed_record: None,

@@ -19,7 +19,7 @@ use crate::backlogs::SHRINK_TIME;
 use crate::diagnosis::rounded;
 use crate::exchange::TIMEOUT;
 use crate::queue_rates::DeliveryHistory;
-use crate::{AlertKind, Backlog, EventKind, Monitor, OTHER, counted, millis};
+use crate::{AlertKind, Backlog, EventKind, Monitor, OTHER, counted, millis, throttling};
 
 /// After how many rounds a node has seen enough to find all alerts of queues.
 const WARM_UP_ROUNDS: u32 = 2;
@@ -38,6 +38,8 @@ pub(crate) struct DeadLetters(u64, i64);
 pub(crate) struct CheckedQueue {
     status: QueueStatus,
     dead_letters: DeadLetters,
+    /// Whether a rate limit has recently refused its workers.
+    is_throttled: bool,
     pub(crate) deliveries: DeliveryHistory,
 }
 
@@ -51,6 +53,7 @@ impl CheckedQueue {
         Self {
             status,
             dead_letters,
+            is_throttled: false,
             deliveries: DeliveryHistory::default(),
         }
     }
@@ -100,6 +103,8 @@ impl CheckedQueue {
         } else if spec.is_paused {
             let detail = "It is paused, and delivers nothing.";
             found.push(info(AlertKind::QueuePaused, detail));
+        } else if depth > 0 && self.is_throttled {
+            found.push(warning(AlertKind::Throttled, throttling::DETAIL));
         } else if depth > 0 && figures.in_flight == Some(0) && is_idle {
             let detail = "It has messages, but no worker.";
             found.push(warning(AlertKind::NoWorkers, detail));
@@ -273,6 +278,7 @@ impl Monitor {
                 .map(|earlier| earlier.deliveries)
                 .unwrap_or_default();
             queue.deliveries.add(&queue.status, now);
+            queue.is_throttled = self.throttling.is_throttled(None, name.group(), self.now());
         }
         *checked = all;
     }

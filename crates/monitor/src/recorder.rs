@@ -1,5 +1,6 @@
 //! Turns the changes of this node's sessions, and those of all nodes, into events.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,9 @@ use sluice_raft::{NodeState, RegistryHandle, Session};
 use sluice_types::{Clock, Offsets, Partitions, PrincipalName};
 
 use crate::diagnosis::rounded;
-use crate::{Event, EventKind, EventLog, FailedRecord, GroupReading, SessionClients};
+use crate::{
+    Event, EventKind, EventLog, FailedRecord, GroupReading, Period, SessionClients, millis,
+};
 
 /// The most partitions that a text names.
 const MAX_NAMED: usize = 6;
@@ -57,6 +60,10 @@ impl Recorder {
             event.detail =
                 format!("Its client has failed on offset {offset} of {at}, and deleted it.");
             event.failed_record = Some(FailedRecord::new(at, *offset));
+        }
+        if let SessionChange::Sought(_, offsets) = change {
+            let named = offsets.iter().take(MAX_NAMED);
+            event.topics = named.map(|(at, _)| at.topic).collect();
         }
         self.events.add(Arc::new(event), true);
     }
@@ -108,7 +115,11 @@ impl Recorder {
             empty,
         ];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");
-        let event = self.event(of, (EventKind::Rebalanced, reason, detail));
+        let mut event = self.event(of, (EventKind::Rebalanced, reason, detail));
+        let assigned = now.iter().filter(|it| !before.contains(it));
+        let lost = before.iter().filter(|it| !now.contains(it));
+        let named = assigned.take(MAX_NAMED).chain(lost.take(MAX_NAMED));
+        event.topics = named.map(|at| at.topic).collect();
         self.events.add(Arc::new(event), true);
     }
 
@@ -159,6 +170,7 @@ impl Recorder {
             group_id: Some(session.spec.group_id.clone()),
             queue: None,
             principal: session.spec.principal.as_ref().map(|it| it.name.clone()),
+            topics: BTreeSet::new(),
             reading: None,
             uncommitted: None,
             failed_record: None,
@@ -168,7 +180,17 @@ impl Recorder {
             event.id = format!("{:x}-end", session.creation_stamp.get());
         }
         if event.is_end() && reason != "subscribe_failed" {
-            event.reading = Some(GroupReading::of(session));
+            let mut period = Period {
+                from: session.created_at.as_millis(),
+                until: event.at,
+            };
+            if kind == EventKind::Expired {
+                period.until -= millis(session.spec.session_timeout).cast_signed();
+            }
+            event.reading = Some(GroupReading {
+                period: Some(period),
+                ..GroupReading::of(session)
+            });
         }
         event
     }
@@ -219,6 +241,7 @@ impl Recorder {
                 group_id: None,
                 queue: None,
                 principal: None,
+                topics: BTreeSet::new(),
                 reading: None,
                 uncommitted: None,
                 failed_record: None,
@@ -259,15 +282,15 @@ fn stopped(reason: &EndReason) -> What {
 }
 
 fn sought(operator: Option<&PrincipalName>, offsets: &Offsets) -> What {
-    let who = operator.map_or("An operator".to_owned(), |it| format!("The operator {it}"));
-    let moves = offsets
+    let who = operator.map_or("An operator", PrincipalName::as_str);
+    let resets = offsets
         .iter()
         .map(|(at, to)| format!("{at} to offset {to}"));
     let what = match offsets.len() {
-        ..=MAX_NAMED => moves.collect::<Vec<_>>().join(", "),
+        ..=MAX_NAMED => resets.collect::<Vec<_>>().join(", "),
         count => format!("{count} partitions"),
     };
-    let detail = format!("{who} has moved {what}.");
+    let detail = format!("{who} has reset {what}.");
     (EventKind::OffsetsChanged, "operator", detail)
 }
 
@@ -282,9 +305,7 @@ fn ended(session: &Session, reason: &DeleteReason) -> What {
             ("deleted", "Its client has deleted it.".to_owned())
         }
         DeleteReason::Operator(None) => ("operator", "An operator has ended it.".to_owned()),
-        DeleteReason::Operator(Some(name)) => {
-            ("operator", format!("The operator {name} has ended it."))
-        }
+        DeleteReason::Operator(Some(name)) => ("operator", format!("{name} has ended it.")),
         DeleteReason::SubscribeFailed => {
             let detail = "The subscribe request that created it has failed.";
             ("subscribe_failed", detail.to_owned())

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
+use sluice_kafka::LogPosition;
 use sluice_raft::Session;
 use sluice_types::{
     AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicName, TopicPartition,
@@ -15,6 +17,7 @@ use utoipa::ToSchema;
 
 use crate::diagnosis::{PATIENCE, Symptoms, diagnose};
 use crate::log_ends::LogEnds;
+use crate::record_ages::{Reader, ReaderPosition};
 use crate::{ClientRequests, Diagnosis, Monitor, millis};
 
 /// For how many milliseconds a replaced poll points to a second client.
@@ -30,8 +33,7 @@ pub struct LiveSession {
     /// is not known: while it waits for its group, or cannot reach Kafka.
     #[schema(required)]
     pub lag_records: Option<i64>,
-    /// How long the oldest of them has been in its log at least, in milliseconds. This counts from
-    /// when the session's node first saw the record.
+    /// The age of the oldest of them, in milliseconds.
     #[schema(required)]
     pub lag_ms: Option<u64>,
     /// The time since the last request that renewed the session, in milliseconds.
@@ -127,18 +129,22 @@ impl Monitor {
             kafka_error: status.kafka_error.as_deref(),
             superseded: superseded.map(|it| it.count).sum(),
             idle_for: status.idle_time,
+            is_near_expiry: status.idle_time >= session.spec.session_timeout * 2 / 3,
+            is_link_broken: self.is_link_broken.load(Ordering::Relaxed),
             awaits_schema: status.awaits_schema,
             slow_client: status.slow_client,
             ..Symptoms::default()
         };
         let mut partitions = Vec::new();
-        let ends = self.log_ends.lock();
+        let reader = Reader::Session(session.id.clone());
         for it in &status.partitions {
+            let age = self.record_age(&reader, &first_unfinished(it));
+            seen.behind = seen.behind.max(age);
+            let ends = self.log_ends.lock();
             let unread_for = ends.age(&it.partition, first_unread(it), now);
             seen.unread_for = seen.unread_for.max(unread_for);
-            partitions.push(describe_partition(it, &ends, seen.lacks_kafka, now));
+            partitions.push(describe_partition(it, &ends, seen.lacks_kafka, age));
         }
-        drop(ends);
         // Then the records cannot be read yet, for example those of an open transaction.
         if status.has_waiting_poll {
             seen.unread_for = Duration::ZERO;
@@ -150,6 +156,9 @@ impl Monitor {
             Some(all.find(|it| it.partition == *partition)?.committed)
         };
         let group = &session.spec.group_id;
+        let owner = session.spec.owning_principal(&session.id);
+        let owner = owner.map(|principal| &principal.name);
+        seen.is_throttled = self.throttling.is_throttled(owner, group, self.now());
         seen.crash_loop = self.crash_loops.lock().describe(group, position);
         if let Some(tracked) = self.tracked.lock().get(&session.id) {
             let unchanged_for = now - tracked.changed_at;
@@ -281,23 +290,33 @@ impl Monitor {
     }
 
     /// Asks Kafka where the logs of this node's sessions end. A session that is not polled stops
-    /// fetching, and so does not know it.
+    /// fetching, and so does not know it. Then looks up the timestamps of their next records.
     pub(crate) async fn measure_own_log_ends(&self) {
-        let mut topics = HashMap::<_, BTreeSet<TopicName>>::new();
+        let mut by_user = HashMap::<_, Vec<_>>::new();
         for (id, status) in self.parts.sessions.statuses() {
             if let Some(session) = self.registry().lookup(&id) {
-                let of_user = topics.entry(session.spec.kafka_user.clone()).or_default();
-                of_user.extend(
-                    status
-                        .partitions
-                        .iter()
-                        .map(|it| it.partition.topic.clone()),
-                );
+                let kafka_user = &session.spec.kafka_user;
+                let positions = status.partitions.iter().map(|it| ReaderPosition {
+                    reader: Reader::Session(id.clone()),
+                    kafka_user: kafka_user.clone(),
+                    at: first_unfinished(it),
+                });
+                by_user
+                    .entry(kafka_user.clone())
+                    .or_default()
+                    .extend(positions);
             }
         }
-        for (user, topics) in topics {
-            let _ = self.log_bounds(topics, user).await;
+        let mut visible = Vec::new();
+        for (user, mut positions) in by_user {
+            let topics = positions.iter().map(|it| it.at.partition.topic.clone());
+            let topics = BTreeSet::from_iter(topics);
+            if let Ok(logs) = self.log_bounds(topics, user).await {
+                positions.retain(|it| logs.contains(&it.at.partition));
+                visible.append(&mut positions);
+            }
         }
+        self.look_up_timestamps(&visible).await;
     }
 }
 
@@ -306,18 +325,25 @@ fn first_unread(status: &PartitionStatus) -> Offset {
     status.position.max(status.committed)
 }
 
-fn describe_partition(
-    status: &PartitionStatus,
-    ends: &LogEnds,
-    lacks_kafka: bool,
-    now: Instant,
-) -> SessionPartition {
-    // Transaction markers, and records that a filter has left out, need no commit.
-    let done = if status.has_uncommitted {
+/// Returns where the lag begins. Transaction markers, and records that a filter has left out, need
+/// no commit.
+fn first_unfinished(status: &PartitionStatus) -> LogPosition {
+    let offset = if status.has_uncommitted {
         status.committed
     } else {
         first_unread(status)
     };
+    let partition = status.partition.clone();
+    LogPosition { partition, offset }
+}
+
+fn describe_partition(
+    status: &PartitionStatus,
+    ends: &LogEnds,
+    lacks_kafka: bool,
+    age: Duration,
+) -> SessionPartition {
+    let done = first_unfinished(status).offset;
     let end = ends.end(&status.partition).max(status.end);
     let end = end
         .filter(|_| !lacks_kafka)
@@ -329,7 +355,7 @@ fn describe_partition(
         position: status.position.get(),
         end,
         lag_records: end.map(|end| end - done.get()),
-        lag_ms: end.map(|_| millis(ends.age(&status.partition, done, now))),
+        lag_ms: end.and(Some(millis(age))),
     }
 }
 
@@ -352,7 +378,7 @@ mod tests {
             has_uncommitted: false,
             end: Some(end),
         };
-        let described = describe_partition(&status, &LogEnds::default(), false, Instant::now());
+        let described = describe_partition(&status, &LogEnds::default(), false, Duration::ZERO);
         assert_eq!(described.lag_records, Some(30));
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use reqwest::header::{HeaderValue, RETRY_AFTER};
 use reqwest::{Client, Method, Request, Response, redirect};
 use sluice_access_rules::Caller;
+use sluice_admission::usage::{RecordCounts, Usage};
 use sluice_admission::webhook::standard_signature;
 use sluice_config::{LimitSettings, PushSettings};
 use sluice_formats::RecordEncoder;
@@ -114,6 +115,7 @@ pub(crate) struct Endpoint {
     pub(crate) closes_next: Arc<AtomicBool>,
     pub(crate) encoder: RecordEncoder,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) usage: Arc<Usage>,
     /// The budget for connections and converted values. The queue counts the messages.
     pub(crate) memory: ResponseBudget,
     pub(crate) conversion_memory: WaitingShare,
@@ -147,6 +149,11 @@ impl Endpoint {
         if closes {
             event.set("connection", "close");
         }
+        let sent = RecordCounts {
+            records: 1,
+            bytes: event.body.len() as u64,
+        };
+        self.usage.count_read(&self.caller, sent);
         let request = if event.body.len() <= MAX_INLINE_BYTES {
             self.request(event, id)
         } else {

@@ -344,6 +344,7 @@ impl<P: Peers + Clone> Pusher<P> {
             client,
             encoder: parts.encoder.with_inline_allowance(Allowance::BRIEF),
             clock: Arc::clone(&parts.clock),
+            usage: Arc::clone(&parts.usage),
             memory: parts.response_budget.of(principal),
             conversions: Arc::clone(&self.conversions),
             conversion_memory: parts.response_budget.waiting_share(principal),

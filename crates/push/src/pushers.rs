@@ -13,6 +13,7 @@ use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use prometheus_metric_storage::MetricStorage;
 use reqwest::Client;
 use sluice_access_rules::Rules;
+use sluice_admission::usage::Usage;
 use sluice_cluster::NodeIdentity;
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::ClusterQueues;
@@ -40,6 +41,7 @@ pub struct PushParts {
     pub registry: RegistryHandle,
     pub queues: ClusterQueues,
     pub rules: watch::Receiver<Option<Arc<Rules>>>,
+    pub usage: Arc<Usage>,
     pub encoder: RecordEncoder,
     pub response_budget: ResponseBudget,
     pub clock: Arc<dyn Clock>,

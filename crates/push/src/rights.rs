@@ -2,7 +2,7 @@
 
 use sluice_access_rules::{Caller, CredentialKind, IdentifiedSender, Mode, Rules};
 use sluice_cluster::queues::push_rights;
-use sluice_types::{QueueName, Timestamp, TokenClaims};
+use sluice_types::{QueueName, Timestamp};
 
 use crate::pusher::Assignment;
 
@@ -26,7 +26,6 @@ pub(crate) fn check_rights(
         principal,
         // Rights do not depend on the credential.
         credential: CredentialKind::Anonymous,
-        claims: TokenClaims::new(),
     });
     let caller = Caller::of_sender(rules, sender)
         .ok_or("it was configured without access rules: send the PUT again with a credential")?;

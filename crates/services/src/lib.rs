@@ -5,6 +5,7 @@
 //! tasks.rs              starts their background tasks
 //! guarded.rs            the parts that can use every topic, behind a check of the caller's rights
 //! kafka_credentials.rs  puts changed certificates and passwords for Kafka in force
+//! rate_limits.rs        asks the other nodes what principals use of their rate limits
 //! request_log.rs        the results of asynchronous produce requests
 //! ```
 
@@ -12,6 +13,7 @@
 
 mod guarded;
 mod kafka_credentials;
+mod rate_limits;
 pub mod request_log;
 mod start;
 mod tasks;
@@ -19,6 +21,7 @@ mod tasks;
 use std::sync::Arc;
 
 use sluice_actors::Sessions;
+use sluice_admission::usage::Usage;
 use sluice_admission::{AccessControl, RequestLimits};
 use sluice_cluster::ownership::Ownership;
 use sluice_cluster::queues::ClusterQueues;
@@ -33,6 +36,7 @@ use sluice_types::Clock;
 
 pub use guarded::Guarded;
 pub use kafka_credentials::{CredentialOwner, KafkaCredentialsWatch};
+pub use rate_limits::RateUsageQuery;
 use request_log::RequestLog;
 pub use start::{ServiceLimits, ServiceParts, StartError};
 
@@ -49,7 +53,9 @@ pub struct Services {
     /// The access rules that are in force, and the audit log.
     pub access: AccessControl,
     /// The rate limits on the requests and bytes that principals send.
-    pub limits: RequestLimits,
+    pub limits: Arc<RequestLimits>,
+    /// The counts of what each principal does.
+    pub usage: Arc<Usage>,
 
     pub member: ClusterMember,
     /// The name, the incarnation and the lease of this process.

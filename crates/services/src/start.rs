@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_actors::{Sessions, SessionsConfig};
+use sluice_admission::usage::Usage;
 use sluice_admission::{AccessControl, RequestLimits};
 use sluice_cluster::ownership::{ClusterSessionRegistry, LocalHost, Ownership};
 use sluice_cluster::queues::ClusterQueues;
@@ -102,12 +103,14 @@ impl Services {
         let monitor = Monitor::register(observed, metrics)?;
         ownership.set_observer(monitor.observer());
         let record_encoder = RecordEncoder::new(kafka.schemas.clone());
+        let usage = Usage::register(&config.metrics, metrics)?;
         let for_push = PushParts {
             settings: config.push.clone(),
             identity: identity.clone(),
             registry: registry.clone(),
             queues: queues.clone(),
             rules: parts.access.watch_rules(),
+            usage: usage.clone(),
             encoder: record_encoder.clone(),
             response_budget: response_budget.clone(),
             clock: parts.clock.clone(),
@@ -116,8 +119,9 @@ impl Services {
         Ok(Self {
             pushers: Pushers::register(for_push, config, metrics)?,
             guarded: parts.start_guarded(&kafka, &response_budget)?,
-            limits: RequestLimits::register(registry, metrics)?,
+            limits: Arc::new(RequestLimits::register(metrics)?),
             request_log: RequestLog::register(&config.limits, metrics)?,
+            usage,
             record_encoder,
             transaction_recovery: TransactionRecovery::default(),
             config: parts.config,

@@ -13,14 +13,16 @@
 //! transaction_recovery           here       ends the open transactions of dead nodes
 //! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
 //! push                           here       sends the messages of queues to their URLs
+//! rate_limits                    here       asks the other nodes what principals use of their limits
 //! count_peers                    here       reads `cluster.peers` again, for the monitor
 //! watchdog                       here       notices threads that are blocked
 //! broker_watch                   here       moves all Kafka clients away from fenced brokers
 //! kafka_credentials              here       reloads the certificates and passwords for Kafka
 //! kafka_health                   here       checks whether Kafka is reachable
 //! monitor                        here       measures for operators
+//! usage                          here       chooses the principals and topics that have series
 //! ```
-//! The last four are started again if they fail. If another one fails, the process exits, and the
+//! The last five are started again if they fail. If another one fails, the process exits, and the
 //! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
 //! tokens, end with it and are not in this list.
 //!
@@ -34,6 +36,7 @@ use sluice_cluster::{ClusterClock, FatalError, RaftMembership};
 use sluice_runtime::Deadline;
 
 use crate::Services;
+use crate::rate_limits::exchange_usage;
 use crate::start::CONSUMER_CLOSE_TIMEOUT;
 
 impl Services {
@@ -99,10 +102,16 @@ impl Services {
         tasks.spawn("cluster_clock", clock);
         tasks.spawn("queues", self.queues.clone().run(peers.clone()));
         tasks.spawn("push", self.pushers.clone().run(peers.clone()));
+        if self.config.access.file.is_some() {
+            let exchanging = exchange_usage(self.limits.clone(), &self.member, peers.clone());
+            tasks.spawn("rate_limits", exchanging);
+        }
 
         let monitor = self.monitor.clone();
         let others = peers.clone();
         tasks.spawn_restarting("monitor", move || monitor.clone().run(others.clone()));
+        let usage = self.usage.clone();
+        tasks.spawn_restarting("usage", move || usage.clone().run());
     }
 
     fn watch_health(&self, bootstrap: String) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter};
-use sluice_kafka::{Error as KafkaError, TailWriter, TopicLog};
+use sluice_kafka::{Error as KafkaError, TailBody, TailWriter, TopicLog};
 use sluice_runtime::Deadline;
 use sluice_types::{
     KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordRef, Timestamp,
@@ -158,13 +158,13 @@ impl TailWriter for StartFinder {
         (*self.1).clone()
     }
 
-    fn write(&self, records: &[RecordRef<'_>], _: PayloadWriter<'_>, _: u64) -> Vec<u8> {
+    fn write(&self, records: &[RecordRef<'_>], _: PayloadWriter<'_>, _: u64) -> TailBody {
         let mut starts = self.2.lock();
         for record in records {
             if let Some(start) = starts.get_mut(record.partition as usize) {
                 *start = record.offset.get().min(*start);
             }
         }
-        Vec::new()
+        TailBody::default()
     }
 }

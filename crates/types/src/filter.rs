@@ -112,9 +112,6 @@ impl Filter {
     }
 }
 
-/// The claims of a token that the access rules use in filters: the texts of each, by its path.
-pub type TokenClaims = BTreeMap<String, BTreeSet<String>>;
-
 /// The filter for the records that a client gets: those that it asks for, among those that the
 /// access rules allow it. The default selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -123,9 +120,6 @@ pub struct ReadFilter {
     /// The topics that the client may read only in part. A record must match one of the filters of
     /// its topic.
     pub required: BTreeMap<TopicName, BTreeSet<Filter>>,
-    /// The claims from which `required` was filled in. With them, a session can be checked against
-    /// new rules without its client's token.
-    pub claims: TokenClaims,
 }
 
 impl ReadFilter {

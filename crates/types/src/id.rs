@@ -1,6 +1,4 @@
-//! Defines the ids of sessions and of consumer groups.
-
-use uuid::Uuid;
+//! Defines the ids of consumer groups, and what all ids and names have in common.
 
 /// The reason why a text is not a valid id or name, such as the id of a session or a consumer
 /// group.
@@ -32,10 +30,13 @@ pub(crate) fn check_length(text: &str, max: usize) -> Result<(), InvalidId> {
     Ok(())
 }
 
+pub(crate) fn is_url_safe(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
+}
+
 /// Checks that a text can be part of a URL path without escaping.
 pub(crate) fn check_url_safe(text: &str) -> Result<(), InvalidId> {
-    let is_safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    match text.chars().find(|c| !is_safe(*c)) {
+    match text.chars().find(|c| !is_url_safe(*c)) {
         Some(character) => Err(InvalidId::Character(character)),
         None => Ok(()),
     }
@@ -119,56 +120,8 @@ pub(crate) use text_conversions;
 pub(crate) use text_id;
 
 text_id! {
-    /// The id of a session (`consumer_id`): 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
-    ///
-    /// It is also the session's `group.instance.id` in Kafka. A URL path can contain it without
-    /// escaping.
-    pub struct ConsumerId(max 64, check_url_safe);
-}
-
-text_id! {
     /// The id of a Kafka consumer group: 1 to 249 characters without control characters.
     pub struct GroupId(max 249, check_printable);
-}
-
-impl ConsumerId {
-    /// The prefix of the id of every session that several clients share. Clients cannot choose such
-    /// an id.
-    pub const SHARED_PREFIX: &str = "sluice.consume.";
-
-    /// The prefix of the id of every session whose client knows it by another name. Clients cannot
-    /// choose such an id.
-    pub const NAMED_PREFIX: &str = "sluice.instance.";
-
-    /// Derives the id of the session that has this name in this group.
-    pub fn named(group: &GroupId, name: &str) -> Self {
-        let derived = Self::derived(Uuid::NAMESPACE_URL, &[group.as_str(), name]);
-        let id = derived.0.replace(Self::SHARED_PREFIX, Self::NAMED_PREFIX);
-        Self(id.into())
-    }
-
-    /// Makes a random session id, a version 4 UUID.
-    pub fn random() -> Self {
-        Self(Uuid::new_v4().to_string().into())
-    }
-
-    /// Derives the id of a shared session from these parts: [`SHARED_PREFIX`](Self::SHARED_PREFIX)
-    /// and a version 5 UUID. The same parts always give the same id, and other parts give another
-    /// one.
-    pub fn derived(namespace: Uuid, parts: &[&str]) -> Self {
-        // Each part has its length in front, so that "a", "bc" and "ab", "c" give different names.
-        let name: String = parts
-            .iter()
-            .map(|part| format!("{}:{part}", part.len()))
-            .collect();
-        let id = Uuid::new_v5(&namespace, name.as_bytes());
-        Self(format!("{}{id}", Self::SHARED_PREFIX).into())
-    }
-
-    /// Returns whether several clients share the session with this id.
-    pub fn is_shared(&self) -> bool {
-        self.0.starts_with(Self::SHARED_PREFIX)
-    }
 }
 
 text_id! {
@@ -180,13 +133,6 @@ text_id! {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_consumer_id_is_made_of_url_safe_characters() {
-        assert!("a.B_9-".parse::<ConsumerId>().is_ok());
-        assert_eq!("a/b".parse::<ConsumerId>(), Err(InvalidId::Character('/')));
-        assert_eq!("é".parse::<ConsumerId>(), Err(InvalidId::Character('é')));
-    }
 
     #[test]
     fn lengths_are_counted_in_characters() {
@@ -201,32 +147,5 @@ mod tests {
             })
         );
         assert!("".parse::<GroupId>().is_err());
-        assert!("c".repeat(65).parse::<ConsumerId>().is_err());
-    }
-
-    #[test]
-    fn derived_ids_are_repeatable_and_unique() {
-        let derived = |parts: &[&str]| ConsumerId::derived(Uuid::NAMESPACE_OID, parts);
-        let all = [
-            derived(&["", "a", "b"]),
-            derived(&["a", "", "b"]),
-            derived(&["", "ab", ""]),
-            derived(&["", "a1:b"]),
-            derived(&["", "a", "1:b"]),
-            derived(&["1:a", "b"]),
-        ];
-        for (at, id) in all.iter().enumerate() {
-            assert_eq!(id.as_str().parse::<ConsumerId>().as_ref(), Ok(id));
-            assert!(id.is_shared());
-            assert!(!all[..at].contains(id), "{at}");
-        }
-        assert_eq!(all[0], derived(&["", "a", "b"]));
-    }
-
-    #[test]
-    fn random_ids_are_valid() {
-        let id = ConsumerId::random();
-        assert_eq!(id.as_str().parse::<ConsumerId>(), Ok(id.clone()));
-        assert_ne!(id, ConsumerId::random());
     }
 }

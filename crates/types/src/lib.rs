@@ -2,13 +2,14 @@
 //! specification of a session.
 //!
 //! A value is checked when it is made, and is valid from then on: a [`TopicName`] is a valid Kafka
-//! topic name, an [`Offset`] is not negative, a [`ConsumerId`] fits in a URL path. This crate does
+//! topic name, an [`Offset`] is not negative, a [`ConsumerName`] fits in a URL path. This crate does
 //! no I/O and has no async code.
 
 #![forbid(unsafe_code)]
 
 mod claim;
 mod clock;
+mod consumer_id;
 mod delivery_limits;
 mod filter;
 mod handover;
@@ -34,10 +35,11 @@ mod topic;
 
 pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
+pub use consumer_id::{ConsumerId, ConsumerName, InstanceName};
 pub use delivery_limits::{DeliveryLimits, DeliveryRate};
-pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter, TokenClaims};
+pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter};
 pub use handover::{Handover, HeldSince};
-pub use id::{ConsumerId, GroupId, InvalidId, WriterName};
+pub use id::{GroupId, InvalidId, WriterName};
 pub use kafka_identity::{KafkaIdentity, KafkaTokenError, KafkaUserName};
 pub use known_topics::KnownTopics;
 pub use limit::Limit;
@@ -45,7 +47,7 @@ pub use new_subscription::NewSubscription;
 pub use node::{Incarnation, InvalidNodeName, NodeId, NodeName};
 pub use offset::{InvalidOffset, Offset};
 pub use partition_map::{Offsets, PartitionMap, Partitions};
-pub use principal::{IssuerName, Principal, PrincipalName, RoleName};
+pub use principal::{IssuerName, Principal, PrincipalName, RoleName, TokenClaims};
 pub use push::{PushSpec, SecretName};
 pub use queue::{QueueGroup, QueueOrder, QueueSpec, QueueStart, StartPoint};
 pub use queue_name::{InvalidQueueName, QueueName};

@@ -40,7 +40,8 @@ limits! {
     KafkaClients = "kafka_clients", "the caller's role needs its own Kafka clients, and this node has as many as it can have";
     QueueStateBytes = "limits.queue_bytes", "the queue has no memory for more unfinished messages";
     SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has as many as this key and limits.memory_bytes allow";
-    Sessions = "sessions", "the principal has as many sessions in the cluster as its roles or its share allow";
+    SessionShare = "session_share", "the principal has as many sessions as the cluster still has room for";
+    Sessions = "sessions", "the principal has as many sessions in the cluster as its roles allow";
     StreamsPerNode = "limits.streams_per_node", "this node has too many open streams, in all or for this principal";
     StreamTopics = "limits.stream_topics", "the streams of this node read too many other topics, in all or for this principal";
     Queues = "queues", "the cluster has as many queues as it can have, in all or for this principal";

@@ -1,5 +1,7 @@
 //! Defines principals, which are the authenticated senders of requests.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::text_id;
@@ -11,6 +13,23 @@ pub struct Principal {
     /// The values in the roles claims of its token. The current access file decides which roles they
     /// give, and may have further roles for the name.
     pub roles: Vec<String>,
+    /// The claims of its token that its roles use. With them, its rights can be checked against new
+    /// rules without the token.
+    pub claims: TokenClaims,
+}
+
+/// Claims of a token: the texts of each, by its path.
+pub type TokenClaims = BTreeMap<String, BTreeSet<String>>;
+
+impl Principal {
+    /// Creates a principal whose credential has only a name, such as an API key.
+    pub fn named(name: PrincipalName) -> Self {
+        Self {
+            name,
+            roles: Vec::new(),
+            claims: TokenClaims::new(),
+        }
+    }
 }
 
 text_id! {

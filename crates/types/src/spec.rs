@@ -195,7 +195,7 @@ impl SessionSpec {
         self.topics.iter().collect()
     }
 
-    /// Takes the roles of the principal's latest credential, which new topics may need.
+    /// Takes the roles and claims of the principal's latest credential, which new topics may need.
     pub fn update_roles(&mut self, latest: Option<&Principal>) {
         if let (Some(stored), Some(latest)) = (&mut self.principal, latest)
             && stored.name == latest.name

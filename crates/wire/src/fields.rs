@@ -223,7 +223,14 @@ fn parse_topics(value: &Value, max: usize) -> Result<Vec<TopicName>, Vec<FieldEr
 #[derive(Serialize, Deserialize, ToSchema)]
 #[schema(as = ConsumerId, value_type = String, example = "demo-1", min_length = 1, max_length = 64)]
 #[schema(pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$")]
-pub struct ApiConsumerId(pub ConsumerId);
+pub struct ApiConsumerId(String);
+
+impl From<&ConsumerId> for ApiConsumerId {
+    /// A client sees only the name that it has chosen.
+    fn from(id: &ConsumerId) -> Self {
+        Self(id.name().into_owned())
+    }
+}
 
 /// The name of a consumer group: 1 to 249 characters, without control characters.
 #[derive(Clone, Serialize, Deserialize, Deserr, ToSchema)]

@@ -60,11 +60,21 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
-        # Commands that run through `kubectl exec` inherit these two, and so can repair queues.
+        # Commands that run through `kubectl exec` inherit these, and so reach the node and can repair queues.
         - name: SLUICE_ADMIN_URL
           value: {{ if .Values.tls.admin.secret }}https{{ else }}http{{ end }}://127.0.0.1:{{ int .Values.ports.admin }}
         - name: SLUICE_ADMIN__TOKEN_FILE
           value: /var/lib/sluice/admin-token
+        {{- with include "sluice.portTls" (dict "values" .Values "port" "admin") | fromJson }}
+        - name: SLUICE_ADMIN__TLS__CERT_FILE
+          value: {{ .cert_file }}
+        {{- if eq (get . "client_certificates") "required" }}
+        - name: SLUICE_CLIENT_CERT_FILE
+          value: {{ .cert_file }}
+        - name: SLUICE_CLIENT_KEY_FILE
+          value: {{ .key_file }}
+        {{- end }}
+        {{- end }}
         - name: SLUICE_LOG_FORMAT
           value: {{ .Values.log.format }}
         {{- with .Values.log.filter }}
@@ -141,12 +151,7 @@ spec:
         {{- if include "sluice.hasAccessFile" . }}
         # Mounts a folder, because Kubernetes never updates a file that is mounted with `subPath`.
         - {name: access, mountPath: /etc/sluice/access, readOnly: true}
-        {{- end }}
-        {{- range $number, $secret := .Values.access.kafkaUserSecrets }}
-        - {name: kafka-user-{{ $number }}, mountPath: /etc/sluice/kafka-users/{{ $secret }}, readOnly: true}
-        {{- end }}
-        {{- range $number, $secret := .Values.access.webhookSecrets }}
-        - {name: webhook-{{ $number }}, mountPath: /etc/sluice/webhooks/{{ $secret }}, readOnly: true}
+        - {name: credentials, mountPath: /etc/sluice/credentials, readOnly: true}
         {{- end }}
         {{- if .Values.push.existingSecret }}
         - {name: push, mountPath: /etc/sluice/push, readOnly: true}
@@ -186,17 +191,13 @@ spec:
         defaultMode: 0440
         items:
           - {key: {{ .Values.cluster.secretKey }}, path: secret}
-    {{- range $number, $secret := .Values.access.kafkaUserSecrets }}
-    - name: kafka-user-{{ $number }}
+    {{- if include "sluice.hasAccessFile" . }}
+    # Mounted before it exists, so that even the first Kafka user restarts no node.
+    - name: credentials
       secret:
-        secretName: {{ $secret }}
+        secretName: {{ default (printf "%s-credentials" $name) .Values.access.credentialsSecret }}
         defaultMode: 0440
-    {{- end }}
-    {{- range $number, $secret := .Values.access.webhookSecrets }}
-    - name: webhook-{{ $number }}
-      secret:
-        secretName: {{ $secret }}
-        defaultMode: 0440
+        optional: true
     {{- end }}
     {{- with .Values.push.existingSecret }}
     - name: push

@@ -46,6 +46,7 @@ explanation. All errors are reported together, one sentence each.
   (list "schemaRegistry.caSecret" $values.schemaRegistry.caSecret $object $anObject)
   (list "access.existingSecret" $values.access.existingSecret $object $anObject)
   (list "access.existingConfigMap" $values.access.existingConfigMap $object $anObject)
+  (list "access.credentialsSecret" $values.access.credentialsSecret $object $anObject)
   (list "tls.client.secret" $values.tls.client.secret $object $anObject)
   (list "tls.client.caSecret" $values.tls.client.caSecret $object $anObject)
   (list "tls.admin.secret" $values.tls.admin.secret $object $anObject)
@@ -73,12 +74,6 @@ explanation. All errors are reported together, one sentence each.
 {{- $servers := include "sluice.bootstrapServers" . | fromJsonArray -}}
 {{- range $servers -}}
 {{- $texts = append $texts (list "kafka.bootstrapServers" . (printf "^((?i:(SASL_)?(PLAINTEXT|SSL))://)?([A-Za-z0-9._-]+|\\[[0-9a-fA-F:.]+\\]):%s$" $port) "a host with its port, such as kafka-0.kafka:9092") -}}
-{{- end -}}
-{{- range $values.access.webhookSecrets -}}
-{{- $texts = append $texts (list "access.webhookSecrets" . $object $anObject) -}}
-{{- end -}}
-{{- range $values.access.kafkaUserSecrets -}}
-{{- $texts = append $texts (list "access.kafkaUserSecrets" . $object $anObject) -}}
 {{- end -}}
 {{- range $values.ingress.hosts -}}
 {{- $texts = append $texts (list "ingress.hosts" . $host $aHost) -}}

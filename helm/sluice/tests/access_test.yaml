@@ -56,22 +56,24 @@ tests:
             configMap: {name: rules, items: [{key: access.toml, path: access.toml}]}
         template: statefulset.yaml
 
-  - it: mounts the Secrets of Kafka users and webhooks as they are
+  - it: mounts the Secret for Kafka users and webhooks before it exists
     template: statefulset.yaml
-    set: {access: {existingSecret: rules, kafkaUserSecrets: [billing, shipping], webhookSecrets: [github]}}
+    set: {access.existingSecret: rules}
     asserts:
       - contains:
           path: spec.template.spec.volumes
-          content: {name: kafka-user-1, secret: {secretName: shipping, defaultMode: 288}}
+          content: {name: credentials, secret: {secretName: proxy-sluice-credentials, defaultMode: 288, optional: true}}
       - contains:
           path: spec.template.spec.containers[0].volumeMounts
-          content: {name: kafka-user-1, mountPath: /etc/sluice/kafka-users/shipping, readOnly: true}
+          content: {name: credentials, mountPath: /etc/sluice/credentials, readOnly: true}
+
+  - it: mounts the given Secret for Kafka users and webhooks
+    template: statefulset.yaml
+    set: {access: {existingSecret: rules, credentialsSecret: teams}}
+    asserts:
       - contains:
           path: spec.template.spec.volumes
-          content: {name: webhook-0, secret: {secretName: github, defaultMode: 288}}
-      - contains:
-          path: spec.template.spec.containers[0].volumeMounts
-          content: {name: webhook-0, mountPath: /etc/sluice/webhooks/github, readOnly: true}
+          content: {name: credentials, secret: {secretName: teams, defaultMode: 288, optional: true}}
 
   - it: mounts the token of the nodes if the access file needs it
     template: statefulset.yaml

@@ -79,6 +79,26 @@ tests:
           value: {path: /readyz, port: http, scheme: HTTPS}
         template: statefulset.yaml
 
+  - it: lets commands in the pod trust the admin port
+    template: statefulset.yaml
+    set: {tls.admin: {secret: admin-tls, clientCertificates: optional}}
+    asserts:
+      - contains:
+          path: spec.template.spec.containers[0].env
+          content: {name: SLUICE_ADMIN__TLS__CERT_FILE, value: /etc/sluice/tls/admin/tls.crt}
+      - notContains: &clientCertificate
+          path: spec.template.spec.containers[0].env
+          content: {name: SLUICE_CLIENT_CERT_FILE, value: /etc/sluice/tls/admin/tls.crt}
+
+  - it: gives commands in the pod a client certificate if the admin port requires one
+    template: statefulset.yaml
+    set: {tls.admin: {secret: admin-tls, clientCertificates: required}}
+    asserts:
+      - contains: *clientCertificate
+      - contains:
+          path: spec.template.spec.containers[0].env
+          content: {name: SLUICE_CLIENT_KEY_FILE, value: /etc/sluice/tls/admin/tls.key}
+
   - it: is scraped with TLS
     template: servicemonitor.yaml
     set: {tls.admin.secret: admin-tls, monitoring.serviceMonitor.enabled: true}

@@ -141,8 +141,8 @@ impl RunningNode {
         tracing::info!("stopped");
     }
 
-    /// Tells the cluster if no commit of this node can still arrive. Otherwise the outcome of moving a
-    /// group is unknown for a while.
+    /// Tells the cluster if no commit of this node can still arrive. Otherwise the outcome of resetting
+    /// offsets is unknown for a while.
     async fn record_stop(&self, deadline: Deadline) {
         let state = &self.state;
         let Some(RaftMembership { agent, .. }) = state.member.membership() else {

@@ -14,7 +14,7 @@ use sluice_api::check_ingest_query;
 use sluice_runtime::telemetry;
 use sluice_types::{
     AdminRight, Clock, GroupId, Principal, PrincipalName, QueueName, Right, RoleName, SystemClock,
-    Timestamp, TopicName,
+    Timestamp, TokenClaims, TopicName,
 };
 use toml::Value;
 
@@ -76,6 +76,27 @@ pub(crate) struct ExplainArgs {
     /// A value in the roles claim of the principal's token. Can be repeated
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
+    /// A value of another claim of the token, for {claim.PATH}. Can be repeated
+    #[arg(long = "claim", value_name = "PATH=VALUE", value_parser = Claim::parse)]
+    claims: Vec<Claim>,
+}
+
+#[derive(Clone, Debug)]
+struct Claim {
+    path: String,
+    value: String,
+}
+
+impl Claim {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        match text.split_once('=') {
+            Some((path, value)) if !path.is_empty() && !value.is_empty() => Ok(Self {
+                path: path.to_owned(),
+                value: value.to_owned(),
+            }),
+            _ => Err("must be the path of a claim and its value, such as team=shop"),
+        }
+    }
 }
 
 /// Runs `sluice key`.
@@ -190,9 +211,14 @@ fn load(file: &Path) -> Result<(String, Rules), ExitCode> {
 fn explain(args: &ExplainArgs) -> Result<ExitCode, ExitCode> {
     let rights = parse_rights(&args.rights).map_err(|mistake| report_mistake(&mistake))?;
     let (text, rules) = load(&args.file)?;
+    let mut claims = TokenClaims::new();
+    for Claim { path, value } in args.claims.iter().cloned() {
+        claims.entry(path).or_default().insert(value);
+    }
     let principal = Principal {
         name: args.principal.clone(),
         roles: args.roles.clone(),
+        claims,
     };
     for role in args
         .roles
@@ -343,10 +369,7 @@ deny = ["payments.cards"]
 
     fn responses(name: &str, rights: &str) -> Vec<String> {
         let rules = Rules::parse(FILE).unwrap();
-        let principal = Principal {
-            name: name.parse().unwrap(),
-            roles: Vec::new(),
-        };
+        let principal = Principal::named(name.parse().unwrap());
         let rights = parse_rights(&words(rights)).unwrap();
         let response = |right: &Right| {
             let explanation = rules.explain(&principal, right);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sluice_http::AdminToken;
 use sluice_http::error::Code;
+use sluice_http::tls::{ClientFiles, pinned_client_config};
 use sluice_runtime::{http_client_builder, root_cause};
 
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
@@ -28,7 +29,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(45);
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(super) struct AdminPort {
-    /// The URL or the address of the admin port of any node
+    /// The URL or the address of the admin port of any node. With enforced access rules, also that of
+    /// the client port, which shows only your own groups, sessions and queues
     #[arg(long, global = true, env = "SLUICE_ADMIN_URL", default_value = DEFAULT_ADMIN_URL)]
     url: String,
     /// An API key or a token, if access control is on
@@ -48,14 +50,34 @@ pub(super) struct AdminPort {
         env = "SLUICE_ADMIN__TOKEN_FILE"
     )]
     token_file: Option<PathBuf>,
+    /// The node's admin.tls.cert_file. On a loopback address, the port must have exactly this certificate
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "SLUICE_ADMIN__TLS__CERT_FILE"
+    )]
+    server_cert_file: Option<PathBuf>,
     /// With an https URL: the CA certificates for the admin port [default: those of the system]
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// The client certificate, if the admin port requires one
-    #[arg(long, global = true, value_name = "FILE", requires = "key_file")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "SLUICE_CLIENT_CERT_FILE",
+        requires = "key_file"
+    )]
     cert_file: Option<PathBuf>,
     /// The private key of the client certificate
-    #[arg(long, global = true, value_name = "FILE", requires = "cert_file")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "SLUICE_CLIENT_KEY_FILE",
+        requires = "cert_file"
+    )]
     key_file: Option<PathBuf>,
     /// Prints the responses as JSON, one a line
     #[arg(long, global = true)]
@@ -181,9 +203,10 @@ impl AdminPort {
         } else {
             Url::parse(&format!("http://{}", self.url))
         };
+        let url = url.map_err(|error| format!("--url is not valid: {error}"))?;
         Ok(Client {
-            url: url.map_err(|error| format!("--url is not valid: {error}"))?,
-            http: self.http_client()?,
+            http: self.http_client(&url)?,
+            url,
             api_key: self.api_key.clone(),
             token_file: self.token_file.clone(),
             prints_json: self.json,
@@ -191,12 +214,26 @@ impl AdminPort {
     }
 
     /// Creates a client that trusts the admin port, and shows the certificate of the operator.
-    fn http_client(&self) -> Result<reqwest::Client, String> {
+    fn http_client(&self, url: &Url) -> Result<reqwest::Client, String> {
         let mut builder = http_client_builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
             // The node is asked directly, without the proxies that the environment configures.
             .no_proxy();
+        if let Some(path) = &self.server_cert_file
+            && self.ca_file.is_none()
+            && url.scheme() == "https"
+            && is_loopback(url)
+        {
+            let files = self.cert_file.as_deref().zip(self.key_file.as_deref());
+            let files = files.map(|(cert_file, key_file)| ClientFiles {
+                cert_file,
+                key_file,
+            });
+            let config = pinned_client_config(path, files).map_err(|error| error.to_string())?;
+            let builder = builder.tls_backend_preconfigured(config);
+            return builder.build().map_err(|error| root_cause(&error));
+        }
         if let Some(path) = &self.ca_file {
             let certificates = Certificate::from_pem_bundle(&read_file(path)?);
             let certificates = certificates.ok().filter(|found| !found.is_empty());
@@ -229,6 +266,12 @@ pub(super) fn parameters(mut object: Value) -> Value {
     object
 }
 
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let address = host.parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
 }
@@ -253,11 +296,7 @@ impl Client {
     /// Reads the token for each request, because a node that restarts writes another one. Without it,
     /// the node still serves what needs none, and its error names the file.
     fn admin_token(&self) -> Option<String> {
-        let host = self.url.host_str()?.trim_matches(['[', ']']);
-        let is_loopback = host
-            .parse::<IpAddr>()
-            .is_ok_and(|address| address.is_loopback());
-        if !is_loopback && host != "localhost" {
+        if !is_loopback(&self.url) {
             return None;
         }
         std::fs::read_to_string(self.token_file.as_ref()?).ok()
@@ -278,15 +317,20 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
+        let wrong_port = self.unavailable(format!(
+            "the status is {status}: check that this is the admin port (admin.bind) of a node"
+        ));
         Err(match response.json::<ErrorResponse>().await {
             Ok(problem)
-                if !problem.is(Code::RouteNotFound) && !problem.is(Code::MethodNotAllowed) =>
+                if problem.is(Code::RouteNotFound) || problem.is(Code::MethodNotAllowed) =>
             {
-                Failure::of_problem(problem)
+                Failure {
+                    problem: Some(Box::new(problem)),
+                    ..wrong_port
+                }
             }
-            _ => self.unavailable(format!(
-                "the status is {status}: check that this is the admin port (admin.bind) of a node"
-            )),
+            Ok(problem) => Failure::of_problem(problem),
+            Err(_) => wrong_port,
         })
     }
 

@@ -1,13 +1,14 @@
-//! `sluice groups` lists, shows and moves consumer groups.
+//! `sluice groups` lists, shows and deletes consumer groups, and resets their offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use reqwest::Method;
 use serde::Serialize;
 use serde_json::json;
 use sluice_api::responses::{
-    Alert, Event, EventList, GroupDescription, GroupList, GroupSeekPreview, GroupSeekResponse,
-    NativeGroups, PartitionMove,
+    Alert, Event, EventList, GroupDescription, GroupList, NativeGroups, PartitionReset,
+    ResetOffsetsPreview, ResetOffsetsResponse,
 };
 use sluice_types::{GroupId, Offset, TopicName};
 
@@ -33,12 +34,19 @@ enum Command {
     List,
     /// Shows a group's alerts, offsets, members and last events
     Show { group: GroupId },
-    /// Moves a group in one topic, after showing what that skips or repeats
-    Move(MoveArgs),
+    /// Deletes a group that has no members, with its offsets
+    Delete {
+        group: GroupId,
+        /// Does not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Resets a group's offsets in one topic, after showing what that skips or repeats
+    ResetOffsets(ResetArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct MoveArgs {
+struct ResetArgs {
     group: GroupId,
     topic: TopicName,
     /// [default: all]
@@ -62,7 +70,8 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     match &args.command {
         Command::List => list(client).await,
         Command::Show { group } => show(client, group.as_str()).await,
-        Command::Move(args) => move_group(client, args).await,
+        Command::Delete { group, yes } => delete(client, group.as_str(), *yes).await,
+        Command::ResetOffsets(args) => reset_offsets(client, args).await,
     }
 }
 
@@ -70,16 +79,29 @@ async fn list(client: &Client) -> Result<(), Failure> {
     let query = [("limit", "1000"), ("native", "true")];
     let request = client.get(&["api", "groups"]).query(&query);
     let page: GroupList = client.fetch(request).await?;
-    let mut text = Table::of(&page.groups)
+    let mut text = groups_table(&page);
+    text.extend(page.native.as_ref().map(native_groups));
+    client.print(&page, &text);
+    Ok(())
+}
+
+pub(super) fn groups_table(page: &GroupList) -> String {
+    let table = Table::of(&page.groups)
         .text("GROUP", |group| &group.group_id)
         .number("SESSIONS", |group| group.sessions)
         .number("LAG", |group| group.lag_records)
         .number("BEHIND", |group| group.lag_ms.map(duration))
         .text("TOPICS", |group| &group.topics)
         .render();
-    text += &format!("\n{} of {} groups\n", page.groups.len(), page.total);
-    text.extend(page.native.as_ref().map(native_groups));
-    client.print(&page, &text);
+    format!("{table}\n{} of {} groups\n", page.groups.len(), page.total)
+}
+
+async fn delete(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
+    let question = format!("Delete the group {id} with its offsets?");
+    confirm(&question, is_confirmed)?;
+    let request = client.request(Method::DELETE, &["api", "groups", id]);
+    client.send(request).await?;
+    client.print_text(&format!("{id} is deleted\n"));
     Ok(())
 }
 
@@ -148,8 +170,8 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn moves_table(moves: &[PartitionMove]) -> Table<'_, PartitionMove> {
-    Table::of(moves)
+fn resets_table(resets: &[PartitionReset]) -> Table<'_, PartitionReset> {
+    Table::of(resets)
         .number("PARTITION", |row| row.partition)
         .number("FROM", |row| row.from)
         .number("TO", |row| row.to)
@@ -158,27 +180,27 @@ fn moves_table(moves: &[PartitionMove]) -> Table<'_, PartitionMove> {
 }
 
 /// Sends the offsets that the preview has shown.
-async fn move_group(client: &Client, args: &MoveArgs) -> Result<(), Failure> {
+async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure> {
     let group = args.group.as_str();
     let topic = args.topic.as_str();
-    let path = ["api", "groups", group, "seek"];
+    let path = ["api", "groups", group, "reset-offsets"];
     let query = parameters(json!({
         "topic": topic, "partition": args.partition, "to": args.to, "offset": args.offset,
         "create": args.create,
     }));
-    let preview: GroupSeekPreview = client.fetch(client.get(&path).query(&query)).await?;
-    let moves = &preview.partitions;
-    let skipped: i64 = moves.iter().map(|planned| planned.skipped).sum();
-    let repeated: i64 = moves.iter().map(|planned| planned.repeated).sum();
+    let preview: ResetOffsetsPreview = client.fetch(client.get(&path).query(&query)).await?;
+    let resets = &preview.partitions;
+    let skipped: i64 = resets.iter().map(|planned| planned.skipped).sum();
+    let repeated: i64 = resets.iter().map(|planned| planned.repeated).sum();
     if !args.yes {
-        print_stderr(moves_table(moves).render());
+        print_stderr(resets_table(resets).render());
     }
     let question =
-        format!("Move the group {group} (records skipped: {skipped}, repeated: {repeated})?");
+        format!("Reset the offsets of {group} (records skipped: {skipped}, repeated: {repeated})?");
     confirm(&question, args.yes)?;
 
-    let offsets = |offset: fn(&PartitionMove) -> Offset| {
-        let entries = moves
+    let offsets = |offset: fn(&PartitionReset) -> Offset| {
+        let entries = resets
             .iter()
             .map(|planned| (planned.partition, offset(planned)));
         json!({topic: BTreeMap::from_iter(entries)})
@@ -188,15 +210,15 @@ async fn move_group(client: &Client, args: &MoveArgs) -> Result<(), Failure> {
         (args.offset.is_some() && repeated == 0).then(|| offsets(|planned| planned.from));
     let targets = offsets(|planned| planned.to);
     let body = json!({"offsets": targets, "from": expected, "create": args.create});
-    show_progress("Moving");
-    let moved: GroupSeekResponse = client.fetch(client.post(&path).json(&body)).await?;
-    let table = moves_table(&moved.partitions).text("RESULT", |row| row.result);
-    client.print(&moved, &table.render());
-    if moved.complete {
+    show_progress("Resetting");
+    let response: ResetOffsetsResponse = client.fetch(client.post(&path).json(&body)).await?;
+    let table = resets_table(&response.partitions).text("RESULT", |row| row.result);
+    client.print(&response, &table.render());
+    if response.complete {
         return Ok(());
     }
-    let why = moved.error.as_deref();
+    let why = response.error.as_deref();
     let why = why.unwrap_or("The group has moved on meanwhile.");
-    let message = format!("The move is not confirmed for all partitions. {why}");
+    let message = format!("The reset is not confirmed for all partitions. {why}");
     Err(Failure::new(EXIT_REFUSED, message))
 }

@@ -64,13 +64,13 @@ enum CliCommand {
     /// Compiles schemas and validates records for the node that starts this process
     #[command(hide = true)]
     SchemaWorker,
-    /// Shows whether the cluster is healthy, its alerts and its nodes
+    /// Shows whether the cluster is healthy, its alerts, its nodes and its heaviest principals
     Status(status::Args),
     /// Explains an alert, or all of them
     Runbook { alert: Option<String> },
     /// Lists the sessions with their lag, explains one, or ends it
     Sessions(sessions::Args),
-    /// Lists, shows and moves consumer groups
+    /// Lists, shows and deletes consumer groups, and resets their offsets
     Groups(groups::Args),
     /// Manages queues, their messages and their dead letters
     Queues(Box<queues::Args>),

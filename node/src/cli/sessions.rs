@@ -12,10 +12,10 @@ use super::table::{Table, duration, utc_time};
 Exit status: 1 if nothing is known of the session, 64 if a flag or the API key is wrong, 69 if the \
 admin port does not respond.")]
 pub(crate) struct Args {
-    /// The consumer id of a session to explain, also if it has ended
+    /// A session to explain, also if it has ended: its full id, or its name if that is unique
     #[arg(conflicts_with_all = ["group", "search", "sort", "limit"])]
     id: Option<ConsumerId>,
-    /// Ends this session. With access control, this needs admin = "write"
+    /// Ends this session. On the admin port, with access control, this needs admin = "write"
     #[arg(long, requires = "id")]
     end: bool,
     /// Lists only the sessions of this consumer group
@@ -48,7 +48,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
         client.send(request).await?;
         client.print_text(&format!("{id} has ended\n"));
     } else {
-        let request = client.get(&["api", "consumers", id.as_str()]);
+        let request = client.get(&["api", "consumers", id.as_str(), "details"]);
         let session: InspectedConsumer = client.fetch(request).await?;
         client.print(&session, &explain(&session));
     }

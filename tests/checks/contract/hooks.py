@@ -157,12 +157,17 @@ def before_call(context, case, kwargs):
         case.path_parameters = {"queue": "rejecting"}
         # The example has only a part of a position.
         case.query = {"limit": 10}
-    if phase == "examples" and case.path == "/api/groups/{group}/seek":
-        case.path_parameters = {"group": "moved"}
+    if phase == "examples" and case.path == "/api/groups/{group}/reset-offsets":
+        case.path_parameters = {"group": "reset"}
         if case.method.upper() == "GET":
             case.query = {"topic": "orders", "to": "latest", "create": "true"}
         else:
             case.body = {"offsets": {"orders": {"0": 0}}, "create": True}
+    if phase == "examples" and case.path == "/api/groups/{group}" and case.method.upper() == "DELETE":
+        offsets = {"offsets": {"orders": {"0": 0}}, "create": True}
+        admin = os.environ["SLUICE_CONTRACT_ADMIN_URL"]
+        requests.post(f"{admin}/api/groups/deleted/reset-offsets", json=offsets, timeout=40).raise_for_status()
+        case.path_parameters = {"group": "deleted"}
     # Stateful cases delete the session and check that it no longer exists.
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and phase != "stateful":
         session = f"{base}/api/consumers/{SESSION['consumer_id']}"

@@ -99,6 +99,50 @@ async fn the_status_is_read_over_tls_with_a_client_certificate() {
     assert_eq!(code, Some(69), "{printed}");
 }
 
+/// The command has the variables that the chart sets in a pod.
+#[tokio::test]
+async fn a_command_beside_the_node_accepts_its_certificate_whatever_it_names_and_no_other() {
+    let ca = TestCa::new();
+    let files = PortFiles::create(&ca);
+    files.replace(&ca.issue_for(&["sluice.shop.svc"]));
+    let node = TestNode::builder()
+        .bootstrap(NO_KAFKA)
+        .env(
+            "SLUICE_ADMIN__TLS__CERT_FILE",
+            files.path("tls.crt").display(),
+        )
+        .env(
+            "SLUICE_ADMIN__TLS__KEY_FILE",
+            files.path("tls.key").display(),
+        )
+        .env(
+            "SLUICE_ADMIN__TLS__CLIENT_CA_FILE",
+            files.path("ca.crt").display(),
+        )
+        .start()
+        .await;
+    let status = async |server: &PortFiles| {
+        let command = TestNode::builder()
+            .subcommand("status")
+            .env(
+                "SLUICE_ADMIN_URL",
+                node.admin_url().replace("http:", "https:"),
+            )
+            .env(
+                "SLUICE_ADMIN__TLS__CERT_FILE",
+                server.path("tls.crt").display(),
+            )
+            .env("SLUICE_CLIENT_CERT_FILE", files.path("tls.crt").display())
+            .env("SLUICE_CLIENT_KEY_FILE", files.path("tls.key").display());
+        let (_, printed) = command.run(DEADLINE).await.unwrap();
+        printed
+    };
+    let printed = status(&files).await;
+    assert!(printed.contains("does not reach Kafka"), "{printed}");
+    let printed = status(&PortFiles::create(&ca)).await;
+    assert!(printed.contains("another certificate"), "{printed}");
+}
+
 /// Configures certificates for the connections between nodes.
 fn with_cluster_tls(
     cluster: TestClusterBuilder,

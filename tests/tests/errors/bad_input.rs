@@ -227,7 +227,7 @@ async fn a_non_object_body_and_an_unexpected_query_are_refused() {
         assert_eq!(invalid_fields(&refused), ["verbose"], "{path}");
     }
     let admin = node().await.admin();
-    let refused = admin.list_sessions(&[("limit", "0"), ("cursor", "?"), ("skip", "2")]);
+    let refused = admin.list_sessions(&[("limit", "0"), ("cursor", "\n"), ("skip", "2")]);
     let refused = refused.await.expect_problem(422, "invalid_field");
     assert_eq!(invalid_fields(&refused), ["cursor", "limit", "skip"]);
 }

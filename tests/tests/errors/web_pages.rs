@@ -64,7 +64,7 @@ async fn a_page_of_another_origin_can_neither_write_nor_read() {
     ];
     let admin_requests = [
         (Method::POST, "/api/cluster/nodes/x/drain"),
-        (Method::POST, "/api/groups/g/seek"),
+        (Method::POST, "/api/groups/g/reset-offsets"),
         (Method::POST, "/api/queues/q/discard"),
         (Method::GET, "/metrics"),
     ];

@@ -104,7 +104,8 @@ pub(crate) async fn wait_for_voters(cluster: &TestCluster, count: usize) {
         let nodes = shown["nodes"].as_array().unwrap();
         let votes = |node: &&Value| matches!(node["role"].as_str(), Some("leader" | "voter"));
         let voters: Vec<_> = nodes.iter().filter(votes).collect();
-        let all_live = voters.iter().all(|node| node["state"] == "alive");
+        let is_live = |node: &&Value| matches!(node["state"].as_str(), Some("alive" | "busy"));
+        let all_live = voters.iter().all(is_live);
         let is_so = voters.len() == count && all_live;
         is_so.then_some(()).ok_or(shown.json)
     })

@@ -99,9 +99,6 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
         let denied = shop.call(Method::GET, &messages, ()).await;
         let denied = denied.expect_problem(403, "access_denied");
         expected.push((number, denied, "messages", "refused"));
-        let hidden = shop.describe(&id).await;
-        let hidden = hidden.expect_problem(404, "consumer_not_found");
-        expected.push((number, hidden, "view", "refused"));
         let unknown = cluster.client(number).describe(&id).await;
         let unknown = unknown.expect_problem(401, "unauthorized");
         expected.push((number, unknown, "view", "refused"));
@@ -147,7 +144,7 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
         .find(|line| line["action"] == "seek")
         .unwrap();
     assert_eq!(seek["principal"], "billing");
-    assert_eq!(seek["session"], id);
+    assert_eq!(seek["session"], format!("{id}@billing"));
     assert!(seek["group"].is_string());
     assert_eq!(seek["topics"], json!([topic]));
 
@@ -307,7 +304,7 @@ async fn a_session_that_ends_because_a_right_is_lost_is_recorded() {
     .await;
     assert_eq!(
         (&ended["principal"], &ended["session"]),
-        (&json!("billing"), &json!(id))
+        (&json!("billing"), &json!(format!("{id}@billing")))
     );
     assert_eq!(ended["missing"], json!([format!("read topic {topic}")]));
 }

@@ -227,7 +227,7 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
         app.call(Method::DELETE, &path, ()).await.expect(204);
     }
     let detail = format!("The client has failed 3 times on offset 7 of {topic}[0].");
-    let line = format!("warning crash_loop group {group} {detail}");
+    let line = format!("warning crash_loop group {group}, principal app {detail}");
     assert_eq!(shell.wait_for("status", &line).await, 2);
     let status = shell.expect("status --json", 2, "").await;
     let status: Value = serde_json::from_str(&status).unwrap();
@@ -243,7 +243,7 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
     let listed = format!("{group} 0 13");
     shell.wait_for("groups list", &listed).await;
 
-    let skip = format!("groups move {group} {topic} --offset 8");
+    let skip = format!("groups reset-offsets {group} {topic} --offset 8");
     shell.expect(&skip, 64, "--partition").await;
     let skip = skip + " --partition 0";
     shell.expect(&skip, 64, "skipped: 1, repeated: 0").await;
@@ -252,7 +252,7 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
     let new = unique("new");
     let mistyped = skip.replace(&group, &new);
     shell.expect(&mistyped, 1, "group_not_found").await;
-    shell.expect(&(mistyped + " --create"), 0, "moved").await;
+    shell.expect(&(mistyped + " --create"), 0, "reset").await;
     // Only Kafka knows of this group, as of one whose sessions have ended days ago.
     let show_new = show.replace(&group, &new);
     let its_offsets = format!("{topic} 0 8 20 12");
@@ -264,7 +264,7 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
         native.contains(&new) && !native.contains(&group),
         "{groups}"
     );
-    shell.expect(&skip, 0, "0 7 8 1 0 moved").await;
+    shell.expect(&skip, 0, "0 7 8 1 0 reset").await;
     shell.expect("status --wait 50s", 0, "is healthy").await;
 }
 

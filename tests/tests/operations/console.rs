@@ -11,6 +11,7 @@ use sluice_tests::{
     AccessFile, ApiClient, EventReader, NativeMember, TestCluster, TestKafka, TestNode, TestQueue,
     eventually, unique,
 };
+use sluice_types::{Clock, SystemClock};
 
 use super::commands::Shell;
 use super::{DEADLINE, node, subscribe, topic};
@@ -72,7 +73,7 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
     };
     let entry = (owner + 1) % 3;
     let third = (owner + 2) % 3;
-    let path = format!("/api/consumers/{ended}");
+    let path = format!("/api/consumers/{ended}/details");
     let polled = client("app", entry)
         .consume(&ended, json!({"max_records": 2}))
         .await;
@@ -104,9 +105,10 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
 
     let stream = admin(third).request(Method::GET, "/api/events/stream?kind=ended");
     let mut stream = EventReader::open(stream).await;
-    let end = format!("{path}/end");
+    let end = format!("/api/consumers/{ended}/end");
     admin(entry).call(Method::POST, &end, ()).await.expect(204);
-    assert_eq!(stream.next().await.unwrap().data["consumer_id"], ended);
+    let event = stream.next().await.unwrap().data;
+    assert_eq!(event["consumer_id"], format!("{ended}@app"));
 
     // A silent node leaves only the state of its own sessions unknown.
     cluster.freeze(owner);
@@ -193,6 +195,72 @@ async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expi
 }
 
 #[tokio::test]
+async fn a_lag_has_the_age_of_records_that_were_written_before_the_node_saw_their_topic() {
+    const AGE_MS: i64 = 27 * 60_000;
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
+    let group = unique("g");
+    let settings = [("compression.type", "zstd")];
+    kafka.create_topic_with(&topic, 3, &settings).await.unwrap();
+    let written_at = SystemClock.now().as_millis() - AGE_MS;
+    // Of the two large batches, Kafka returns only one at a time. Random digits compress little.
+    let large = String::from_iter((0..20_000_u64).map(|it| (it.pow(4) % 999_983).to_string()));
+    let record = |partition| TestRecord::value(large.clone()).partition(partition);
+    let old = [0, 1, 2].map(|partition| record(partition).timestamp(written_at));
+    let writing = kafka.produce_in_transaction(&topic, old, true);
+    writing.await.unwrap();
+    // Only the marker of the transaction is left in the last partition.
+    kafka.commit(&group, &topic, [(2, 1)]).await.unwrap();
+
+    let node = TestNode::builder().kafka(kafka);
+    let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
+    let admin = node.admin();
+    let body = json!({
+        "group_id": group, "topics": [topic], "auto_offset_reset": "earliest",
+        "session_timeout_ms": 600_000,
+    });
+    node.client().subscribe(body).await.expect(200);
+    let is_old = |lag_ms: &Value| (AGE_MS..2 * AGE_MS).contains(&lag_ms.as_i64().unwrap_or(0));
+    wait_for(&admin, &format!("/api/groups/{group}"), |it| {
+        let lag_ms = |partition: usize| &it["partitions"][partition]["lag_ms"];
+        is_old(lag_ms(0)) && is_old(lag_ms(1)) && *lag_ms(2) == 0
+    })
+    .await;
+    wait_for(&admin, "/api/consumers", |it| {
+        is_old(&it["consumers"][0]["live"]["lag_ms"])
+    })
+    .await;
+    wait_for(&admin, "/api/groups", |it| {
+        is_old(&it["groups"][0]["lag_ms"])
+    })
+    .await;
+    let metrics = admin.call(Method::GET, "/metrics", ()).await.expect(200);
+    let series = format!("sluice_group_lag_seconds{{group=\"{group}\",topic=\"{topic}\"}} ");
+    let seconds = metrics.text.lines().find_map(|it| it.strip_prefix(&series));
+    let seconds: f64 = seconds.unwrap().parse().unwrap();
+    assert!(is_old(&json!(1_000 * seconds as i64)), "{seconds}");
+
+    // Nobody is notified of a group that was only tried.
+    kafka.fill(&topic, 2_000, 10).await.unwrap();
+    let listed = admin
+        .call(Method::GET, "/api/consumers", ())
+        .await
+        .expect(200);
+    let id = listed["consumers"][0]["consumer_id"].as_str().unwrap();
+    let end = format!("/api/consumers/{id}/end");
+    admin.call(Method::POST, &end, ()).await.expect(204);
+    let found = eventually(DEADLINE, "the group has a large lag", async || {
+        let listed = admin.call(Method::GET, "/api/alerts", ()).await.expect(200);
+        let mut alerts = listed["alerts"].as_array().unwrap().iter();
+        let found = alerts.find(|it| it["detail"].to_string().contains("a lag of 2,005"));
+        found.cloned()
+    })
+    .await;
+    assert_eq!(found["kind"], "no_sessions");
+    assert_eq!(found["severity"], "info");
+}
+
+#[tokio::test]
 async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let node = node().await;
     let topic = topic(0).await;
@@ -209,7 +277,7 @@ async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let client = node.client();
     let admin = node.admin();
     let id = subscribe(&client, &unique("g"), &topic).await;
-    let path = format!("/api/consumers/{id}");
+    let path = format!("/api/consumers/{id}/details");
     let diagnosis = |it: &Value| it["consumer"]["live"]["diagnosis"].clone();
     // Polls that do not wait are the harder case.
     let seen = eventually(3 * DEADLINE, "the session is blocked", async || {
@@ -363,10 +431,10 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
             .call(Method::POST, &write, &records)
             .await
             .expect(status);
-        let seek = format!("/api/groups/{}/seek", unique("g"));
+        let reset = format!("/api/groups/{}/reset-offsets", unique("g"));
         let offsets = json!({"offsets": {&topic: {"0": 1}}, "create": true});
-        let moved = admin.call(Method::POST, &seek, offsets).await;
-        moved.expect(status);
+        let response = admin.call(Method::POST, &reset, offsets).await;
+        response.expect(status);
         admin.call(Method::GET, "/api/whoami", ()).await.expect(200);
     }
 }

@@ -17,6 +17,7 @@ mod other_kafkas;
 mod probes;
 mod readme;
 mod repair;
+mod teams_guide;
 mod topic_churn;
 mod traces;
 

@@ -118,10 +118,7 @@ async fn every_existing_path_is_in_the_description() {
                     served.insert(method.to_owned());
                 }
             }
-            // The admin port takes `subscribe` for the id of a session.
-            let as_id = || described.get(&path.replace("/subscribe", "/{id}"));
-            let expected = described.get(path).or_else(as_id);
-            let expected = expected.cloned().unwrap_or_default();
+            let expected = described.get(path).cloned().unwrap_or_default();
             assert_eq!(served, expected, "{path} at {}", client.base_url());
         }
     }

@@ -1,4 +1,4 @@
-//! Tests the repairs of operators: moving a group, and single dead letters. `tests/checks/check-console` tests
+//! Tests the repairs of operators: resetting offsets, and single dead letters. `tests/checks/check-console` tests
 //! them in the page.
 
 use std::fs;
@@ -45,21 +45,24 @@ impl Group {
     }
 
     async fn preview(&self, query: &str) -> ApiResult {
-        let path = format!("/api/groups/{}/seek?topic={}&{query}", self.id, self.topic);
+        let path = format!(
+            "/api/groups/{}/reset-offsets?topic={}&{query}",
+            self.id, self.topic
+        );
         self.admin.call(Method::GET, &path, ()).await
     }
 
-    async fn seek(&self, body: Value) -> ApiResult {
-        let path = format!("/api/groups/{}/seek", self.id);
+    async fn reset(&self, body: Value) -> ApiResult {
+        let path = format!("/api/groups/{}/reset-offsets", self.id);
         self.admin.call(Method::POST, &path, body).await
     }
 
-    /// Moves the first partition, and returns its result.
-    async fn move_to(&self, from: Option<i64>, to: i64) -> Value {
+    /// Resets the first partition, and returns its result.
+    async fn reset_to(&self, from: Option<i64>, to: i64) -> Value {
         let body = json!({"offsets": self.at(to), "from": from.map(|it| self.at(it))});
-        let moved = self.seek(body).await.expect(200);
-        let result = moved["partitions"][0]["result"].clone();
-        assert_eq!(moved["complete"], result == "moved", "{}", moved.text);
+        let response = self.reset(body).await.expect(200);
+        let result = response["partitions"][0]["result"].clone();
+        assert_eq!(response["complete"], result == "reset", "{}", response.text);
         result
     }
 
@@ -101,8 +104,8 @@ async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
     assert_eq!(counts(&preview), json!([[7, 8, 1, 0]]));
     assert_eq!(group.committed().await, [7]);
 
-    assert_eq!(group.move_to(Some(7), 8).await, "moved");
-    assert_eq!(group.move_to(Some(7), 8).await, "outdated");
+    assert_eq!(group.reset_to(Some(7), 8).await, "reset");
+    assert_eq!(group.reset_to(Some(7), 8).await, "outdated");
     for stale in [7, 15] {
         let refused = commit(stale).await;
         refused.expect_problem(409, "partition_not_assigned");
@@ -120,7 +123,7 @@ async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
     // The client goes on, and a copy of the skip arrives late.
     commit(9).await.expect(200);
     commit(7).await.expect(409);
-    assert_eq!(group.move_to(Some(7), 8).await, "outdated");
+    assert_eq!(group.reset_to(Some(7), 8).await, "outdated");
     assert_eq!(group.committed().await, [9]);
 
     // After a seek of its own, the client commits what it wants.
@@ -130,21 +133,21 @@ async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
 }
 
 #[tokio::test]
-async fn a_move_creates_a_group_only_on_request() {
+async fn a_reset_creates_a_group_only_on_request() {
     let group = Group::new().await;
     let mut body = json!({"offsets": group.at(5)});
     for refused in [
         group.preview("to=latest").await,
-        group.seek(body.clone()).await,
+        group.reset(body.clone()).await,
     ] {
         refused.expect_problem(404, "group_not_found");
     }
     assert!(group.committed().await.is_empty());
     body["create"] = json!(true);
-    group.seek(body).await.expect(200);
-    assert_eq!(group.move_to(Some(5), 6).await, "moved");
+    group.reset(body).await.expect(200);
+    assert_eq!(group.reset_to(Some(5), 6).await, "reset");
     let mistyped = json!({"offsets": {topic(1).await: {"0": 0}}});
-    let refused = group.seek(mistyped).await;
+    let refused = group.reset(mistyped).await;
     refused.expect_problem(404, "group_not_found");
 }
 
@@ -156,14 +159,14 @@ async fn a_rewind_is_not_undone_by_auto_commit() {
     let id = group.subscribe(&client, options).await;
     let (_, first) = poll(&client, &id, json!({"max_records": 10})).await;
     poll(&client, &id, json!({"after": first["cursor"]})).await;
-    assert_eq!(group.move_to(None, 2).await, "moved");
+    assert_eq!(group.reset_to(None, 2).await, "reset");
     // This makes the last automatic commit.
     client.delete(&id).await.expect(204);
     assert_eq!(group.committed().await, [2]);
 }
 
 #[tokio::test]
-async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
+async fn a_manually_assigned_session_is_reset_unless_it_shares_its_partition() {
     let group = Group::new().await;
     let client = node().await.client();
     let assign = async || {
@@ -175,19 +178,19 @@ async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
     let id = assign().await;
     let other = assign().await;
     poll(&client, &id, json!({})).await;
-    let refused = group.seek(json!({"offsets": group.at(3)})).await;
+    let refused = group.reset(json!({"offsets": group.at(3)})).await;
     let refused = refused.expect_problem(409, "group_has_members");
     assert!(refused.text.contains(&id), "{}", refused.text);
     assert!(refused.text.contains(&other), "{}", refused.text);
 
     client.delete(&other).await.expect(204);
-    assert_eq!(group.move_to(Some(0), 3).await, "moved");
+    assert_eq!(group.reset_to(Some(0), 3).await, "reset");
     assert_eq!(poll(&client, &id, json!({})).await.0, 3);
     assert_eq!(group.committed().await, [3]);
 }
 
 #[tokio::test]
-async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
+async fn a_reset_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
     let window = "SLUICE_ADMIN__LATE_COMMIT_WINDOW";
     let mut group = Group::new().await;
@@ -208,8 +211,8 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     wait_for_voters(&cluster, 3).await;
     group.admin = cluster.node(0).admin();
     let create = json!({"offsets": group.at(0), "create": true});
-    group.seek(create).await.expect(200);
-    assert_eq!(group.move_to(None, 1).await, "moved");
+    group.reset(create).await.expect(200);
+    assert_eq!(group.reset_to(None, 1).await, "reset");
 
     let client = cluster.client(0);
     group.id = unique("g");
@@ -222,9 +225,9 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     client.commit(&id, commit).await.expect(200);
     let other = (cluster.owner(&id).await.unwrap() + 1) % 3;
     group.admin = cluster.node(other).admin();
-    assert_eq!(group.move_to(None, 3).await, "unknown");
+    assert_eq!(group.reset_to(None, 3).await, "unknown");
     client.delete(&id).await.expect(204);
-    assert_eq!(group.move_to(None, 4).await, "unknown");
+    assert_eq!(group.reset_to(None, 4).await, "unknown");
     late.deliver().await;
     assert_eq!(group.committed().await, [10]);
 
@@ -240,17 +243,17 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let stalled = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
     let ending = async {
         client.delete(&id).await.expect(204);
-        assert_eq!(group.move_to(None, 4).await, "unknown");
+        assert_eq!(group.reset_to(None, 4).await, "unknown");
     };
     let _ = tokio::join!(commit(10), async {
         stalled.wait_until_held().await;
         let _ = tokio::join!(client.describe(&id), ending);
     });
 
-    // The lost commit is that of an earlier move.
+    // The lost commit is that of an earlier reset.
     group.id = unique("g");
     let create = json!({"offsets": group.at(0), "create": true});
-    group.seek(create).await.expect(200);
+    group.reset(create).await.expect(200);
     let stalled = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
     let second = Group {
         admin: cluster.node((other + 1) % 3).admin(),
@@ -259,23 +262,23 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     };
     let overtaking = async {
         stalled.wait_until_held().await;
-        assert_eq!(second.move_to(None, 6).await, "unknown");
+        assert_eq!(second.reset_to(None, 6).await, "unknown");
         stalled.reset_client();
     };
-    assert_eq!(tokio::join!(group.move_to(None, 8), overtaking).0, "moved");
+    assert_eq!(tokio::join!(group.reset_to(None, 8), overtaking).0, "reset");
     group.admin = cluster.node((other + 1) % 3).admin();
-    assert_eq!(group.move_to(None, 2).await, "unknown");
+    assert_eq!(group.reset_to(None, 2).await, "unknown");
 
     // Only this node knows of that commit.
     cluster.kill(other).await;
     cluster.leader().await;
-    assert_eq!(group.move_to(None, 3).await, "unknown");
+    assert_eq!(group.reset_to(None, 3).await, "unknown");
     cluster.restart(other).await;
-    assert_eq!(group.move_to(None, 4).await, "unknown");
+    assert_eq!(group.reset_to(None, 4).await, "unknown");
     let without_volume = TestNode::builder().bootstrap(&proxy.bootstrap());
     let without_volume = without_volume.env(window, "2min").start().await;
     group.admin = without_volume.admin();
-    assert_eq!(group.move_to(None, 5).await, "unknown");
+    assert_eq!(group.reset_to(None, 5).await, "unknown");
 }
 
 #[tokio::test]
@@ -290,7 +293,7 @@ async fn a_transaction_for_a_skipped_record_writes_nothing() {
         client.call(Method::POST, &path, body).await.expect(200)
     };
     let (_, old) = poll(&client, &id, json!({})).await;
-    assert_eq!(group.move_to(Some(0), 1).await, "moved");
+    assert_eq!(group.reset_to(Some(0), 1).await, "reset");
     let late = transact(&old).await;
     assert_eq!(late["outcome"], "superseded");
     assert_eq!(group.committed().await, [1]);
@@ -300,7 +303,7 @@ async fn a_transaction_for_a_skipped_record_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_group_is_moved_when_its_native_members_have_left() {
+async fn a_group_is_reset_when_its_native_members_have_left() {
     let group = Group::new().await;
     let kafka = TestKafka::shared().await;
     let native = NativeMember::join(kafka, &group.id, &group.topic, "cooperative-sticky");
@@ -309,17 +312,17 @@ async fn a_group_is_moved_when_its_native_members_have_left() {
     })
     .await;
     let body = json!({"offsets": group.at(5)});
-    for refused in [group.preview("offset=5").await, group.seek(body).await] {
+    for refused in [group.preview("offset=5").await, group.reset(body).await] {
         let refused = refused.expect_problem(409, "group_has_members");
         assert!(refused.text.contains(" at 127.0.0.1"), "{}", refused.text);
     }
     let other = json!({"offsets": {topic(0).await: {"0": 0}}});
-    let refused = group.seek(other).await.expect(409);
+    let refused = group.reset(other).await.expect(409);
     assert!(refused.text.contains("No member"), "{}", refused.text);
 
     drop(native);
-    assert_eq!(group.move_to(Some(0), 5).await, "moved");
-    assert_eq!(group.move_to(Some(0), 5).await, "outdated");
+    assert_eq!(group.reset_to(Some(0), 5).await, "reset");
+    assert_eq!(group.reset_to(Some(0), 5).await, "outdated");
     for (to, expected) in [
         ("earliest", [5, 0, 0, 5]),
         ("1000000000000", [5, 0, 0, 5]),
@@ -347,13 +350,13 @@ async fn a_group_is_moved_when_its_native_members_have_left() {
             "invalid_field",
         ),
     ] {
-        assert_eq!(group.seek(body).await.code(), Some(code));
+        assert_eq!(group.reset(body).await.code(), Some(code));
     }
     assert_eq!(group.committed().await, [5]);
 }
 
 #[tokio::test]
-async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
+async fn a_reset_reaches_sessions_on_any_node_and_outlives_their_owner() {
     let rules = "[role.app]\nread = ['*']\ngroups = ['*']\n\
                  [role.operator]\nadmin = 'write'\nread = ['*']\ngroups = ['*']";
     let access = AccessFile::create(&["app", "operator"], rules).unwrap();
@@ -401,16 +404,16 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     let preview = group.preview("to=2023-11-14T22:13:24Z").await.expect(200);
     assert_eq!(counts(&preview), json!([[9, 4, 0, 5], [1, 4, 3, 0]]));
     let body = json!({"offsets": {&group.topic: {"0": 4, "1": 4}}});
-    let moved = group.seek(body).await.expect(200);
-    assert_eq!(moved["complete"], true, "{}", moved.text);
+    let response = group.reset(body).await.expect(200);
+    assert_eq!(response["complete"], true, "{}", response.text);
     assert_eq!(group.committed().await, [4, 4]);
-    let line = eventually(DEADLINE, "the move is in the audit log", async || {
+    let line = eventually(DEADLINE, "the reset is in the audit log", async || {
         let log = fs::read_to_string(cluster.node(entry).folder().join("audit.log")).ok()?;
-        let line = log.lines().find(|line| line.contains("seek_group"))?;
+        let line = log.lines().find(|line| line.contains("reset_offsets"))?;
         serde_json::from_str::<Value>(line).ok()
     })
     .await;
-    assert_eq!(line["moves"], moved["partitions"]);
+    assert_eq!(line["resets"], response["partitions"]);
     assert_eq!(line["principal"], "operator");
 
     // The owner never responds to the skip. Whatever a response says is true, and the next one
@@ -418,9 +421,9 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     cluster.freeze(owner);
     let skip = json!({"offsets": group.at(5), "from": group.at(4)});
     eventually(DEADLINE, "the record is skipped", async || {
-        let response = group.seek(skip.clone()).await.response();
+        let response = group.reset(skip.clone()).await.response();
         let result = response["partitions"][0]["result"].as_str();
-        matches!(result, Some("moved" | "outdated"))
+        matches!(result, Some("reset" | "outdated"))
     })
     .await;
     cluster.kill(owner).await;
@@ -452,7 +455,7 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     }
     assert_eq!(poll(&client, id, json!({"max_records": 1})).await.0, 5);
 
-    // So does one that starts beyond both the target and the commit that the move has replaced.
+    // So does one that starts beyond both the target and the commit that the reset has replaced.
     eventually(DEADLINE, "the commit is accepted", async || {
         commit(&client, 6).await.status() == Some(200)
     })

@@ -83,7 +83,7 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
     queue.configure(json!({})).await.expect(200);
     let metric = async |is_stalled: bool| {
         let line = format!(
-            r#"kind="queue_stalled",node_name="",queue="{}""#,
+            r#"kind="queue_stalled",node_name="",principal="",queue="{}""#,
             queue.name()
         );
         let admin = cluster.node(0).admin();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::ReceiptOutcome::Confirmed;
 use sluice_tests::{TestKafka, TestNode, TestQueue, TestTopic, eventually, unique};
@@ -265,7 +265,7 @@ async fn no_consumer_group_takes_the_name_of_a_queue_without_workers() {
         let body = json!({"group_id": queue.name(), "topics": [topic.name()]});
         let refused = topic.client().subscribe(body).await;
         refused.expect_problem(409, "inconsistent_group_protocol");
-        let path = format!("/api/groups/{}/seek", queue.name());
+        let path = format!("/api/groups/{}/reset-offsets", queue.name());
         let target = json!({"offsets": {topic.name(): {"0": 0}}, "create": true});
         let refused = TestNode::shared()
             .await
@@ -398,7 +398,8 @@ async fn all_queues_are_listed_by_name_with_their_topics() {
     let list = async || {
         let listed = topic.client().call(Method::GET, "/api/queues", ()).await;
         let listed = listed.expect(200)["queues"].clone();
-        listed.as_array().unwrap().clone()
+        let name_and_topics = |it: &Value| json!({"queue": it["queue"], "topics": it["topics"]});
+        Vec::from_iter(listed.as_array().unwrap().iter().map(name_and_topics))
     };
     let listed = list().await;
     let expected = json!({"queue": queue.name(), "topics": [topic.name()]});

@@ -107,7 +107,7 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
 }
 
 #[tokio::test]
-async fn a_commit_fails_if_a_move_refuses_an_offset_unless_that_is_below_the_target() {
+async fn a_commit_fails_if_a_reset_refuses_an_offset_unless_that_is_below_the_target() {
     let topic = TestTopic::create(2).await;
     topic.write(0, 3).await;
     topic.write(1, 3).await;
@@ -115,10 +115,10 @@ async fn a_commit_fails_if_a_move_refuses_an_offset_unless_that_is_below_the_tar
     instance.subscribe(&[topic.name()]).await;
     instance.read(6).await;
     let admin = TestNode::shared().await.admin();
-    let path = format!("/api/groups/{}/seek", instance.group);
+    let path = format!("/api/groups/{}/reset-offsets", instance.group);
     let rewind = json!({"offsets": {topic.name(): {"0": 1}}});
-    let moved = admin.call(Method::POST, &path, rewind).await.expect(200);
-    assert_eq!(moved["complete"], true, "{}", moved.text);
+    let reset = admin.call(Method::POST, &path, rewind).await.expect(200);
+    assert_eq!(reset["complete"], true, "{}", reset.text);
 
     let last = |partition: i32| json!({"topic": topic.name(), "partition": partition, "offset": 2});
     let stale = json!([last(0)]);
@@ -254,10 +254,12 @@ async fn every_node_serves_an_instance_and_it_survives_its_owner() {
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
     let settings = json!({"auto.commit.enable": false, "consumer.request.timeout.ms": 200});
     let mut instance = Instance::create_in(&cluster.client(0), &group, settings.clone()).await;
-    let admin = cluster.node(0).admin();
-    let listed = admin.list_sessions(&[]).await.expect(200);
-    let id = listed["consumers"][0]["consumer_id"].as_str().unwrap();
-    let owner = cluster.owner(id).await.unwrap();
+    let owner_seen_by = async |node: usize| {
+        let admin = cluster.node(node).admin();
+        let listed = admin.list_sessions(&[("group_id", &group)]).await;
+        cluster.node_number(listed.expect(200)["consumers"][0]["owner"].as_str()?)
+    };
+    let owner = eventually(DEADLINE, "it is listed", async || owner_seen_by(0).await).await;
     // This one has no topics when its owner is killed.
     let mut waiting = Instance::create(&cluster.client(owner), settings).await;
     instance.client = cluster.client((owner + 1) % 3);
@@ -269,7 +271,11 @@ async fn every_node_serves_an_instance_and_it_survives_its_owner() {
     assert_eq!(instance.read_values(2).await, json!(["b", "c"]));
 
     cluster.kill(owner).await;
-    cluster.wait_until_moved(id, owner).await;
+    eventually(DEADLINE, "the instance moves", async || {
+        let seen = owner_seen_by((owner + 1) % 3).await;
+        seen.is_some_and(|node| node != owner)
+    })
+    .await;
     instance.client = cluster.client((owner + 2) % 3);
     let commit = async |last_read: i64| {
         let body = json!({"offsets": [{"topic": topic, "partition": 0, "offset": last_read}]});
@@ -392,6 +398,27 @@ async fn an_instance_keeps_its_uncommitted_position_while_topics_come_and_go() {
     instance.post("/offsets", json!({})).await.expect(200);
     let committed = kept.kafka().committed(&instance.group, kept.name()).await;
     assert_eq!(committed.unwrap(), [(0, 3)].into());
+}
+
+#[tokio::test]
+async fn a_pattern_with_latest_reads_a_topic_that_is_created_later_from_its_beginning() {
+    let old = TestTopic::create(1).await;
+    let kafka = old.kafka();
+    write(kafka, old.name(), &["before"]).await;
+    let instance = Instance::create(old.client(), json!({"auto.offset.reset": "latest"})).await;
+    let pattern = json!({"topic_pattern": format!("{}.*", old.name())});
+    instance.post("/subscription", pattern).await.expect(204);
+    eventually(DEADLINE, "the instance has its partition", async || {
+        assert_eq!(instance.get("/records").await.expect(200).json, json!([]));
+        instance.get("/assignments").await.expect(200)["partitions"] != json!([])
+    })
+    .await;
+
+    let new = format!("{}-new", old.name());
+    kafka.create_topic(&new, 1).await.unwrap();
+    write(kafka, &new, &["a", "b"]).await;
+
+    assert_eq!(instance.read_values(2).await, json!(["a", "b"]));
 }
 
 #[tokio::test]

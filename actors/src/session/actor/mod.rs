@@ -38,9 +38,9 @@ use super::Member;
 use super::access_check::{AccessCheck, AccessStep, ConsumerState};
 use super::conversions::Conversions;
 use super::deliveries::{DELIVERY_ACK_TIMEOUT, Deliveries};
-use super::end_guard::EndGuard;
+use super::end_guard::{EndCause, EndGuard};
 use super::lease::SessionLease;
-use super::mailbox::{SessionReply, SessionRequest};
+use super::mailbox::SessionRequest;
 use super::operations::ending::{self, EndOp, EndStep};
 use super::operations::handover::{self, QueuedHandover};
 use super::operations::opening::{self, Membership, Opened};
@@ -54,10 +54,11 @@ use super::operations::{
 };
 use super::pace::Pace;
 use super::partition_check::{self, CheckStep, PartitionCheck};
-use super::phase::{EndCause, SessionPhase};
+use super::phase::SessionPhase;
 use super::polls::Polls;
 use super::prefetch::Prefetch;
 use super::readiness::Readiness;
+use super::reply::SessionReply;
 use super::reporter::{self, Activity, KafkaOffsets, Reporter};
 use super::schemas::Schemas;
 use super::setup::{Environment, Setup};
@@ -111,7 +112,9 @@ impl Actor for SessionActor {
         });
         ctx.add_stream(wakes);
         let (first_tick, interval) = tick_schedule(&self.setup.spec);
-        ctx.run_interval_at(first_tick, interval, Self::tick);
+        ctx.run_interval_at(first_tick, interval, |actor, ctx| {
+            actor.on_timer(Timer::Tick, ctx);
+        });
         self.setup.env.metrics.sessions.inc();
         self.count_joining();
         self.report_status();
@@ -838,6 +841,7 @@ impl SessionActor {
 
     fn on_timer(&mut self, timer: Timer, ctx: &mut Ctx) {
         match timer {
+            Timer::Tick => self.tick(ctx),
             Timer::Deadline => self.on_deadline(ctx),
             Timer::LeaseEnd => {
                 self.check_lease(ctx);

@@ -10,8 +10,8 @@ use sluice_types::{Offset, Offsets, Partitions, TopicPartition};
 use tokio::time::timeout;
 
 use super::{ClientOp, FollowUp, OpFuture, Outcome, rejoin};
-use crate::session::mailbox::SessionReply;
 use crate::session::polls::Polls;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 use crate::session::{Member, reporter};
 use crate::{Commit, Committed, EndReason, SessionError};
@@ -339,7 +339,7 @@ fn is_beyond_log(member: &Member, at: &TopicPartition, offset: Offset) -> bool {
     end.is_some_and(|end| offset > end)
 }
 
-/// Removes the offsets that an operator has moved the group past.
+/// Removes the offsets that an operator's reset has skipped.
 fn without_skipped(member: &Member, mut offsets: Offsets) -> Offsets {
     offsets.retain(|at, offset| {
         let start = member.metadata.start_overrides.get(at);

@@ -16,9 +16,8 @@ use super::commit::note_result;
 use super::opening::Membership;
 use super::{OP_TIMEOUT, OpFuture, Outcome};
 use crate::session::Member;
-use crate::session::end_guard::EndGuard;
+use crate::session::end_guard::{EndCause, EndGuard};
 use crate::session::pace::LimitChange;
-use crate::session::phase::EndCause;
 use crate::session::reporter::Reporter;
 use crate::session::setup::Setup;
 

@@ -23,7 +23,7 @@ use super::commit::note_result;
 use super::opening::Membership;
 use super::{FollowUp, OpFuture, Outcome};
 use crate::session::Member;
-use crate::session::mailbox::SessionReply;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 use crate::{EndReason, SessionError};
 

@@ -23,7 +23,7 @@ use super::opening::{Membership, connect};
 use super::recreated_topics::record_topic_ids;
 use super::{OpFuture, Outcome, TimeoutAction, TimeoutCell, refuse, refuse_unrecorded};
 use crate::session::Member;
-use crate::session::mailbox::SessionReply;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 use crate::{Assignment, SessionError, SessionRegistryError};
 

@@ -40,7 +40,7 @@ use tokio::time::Instant;
 use self::commit::ClientCommit;
 use self::opening::Membership;
 use super::Member;
-use super::mailbox::SessionReply;
+use super::reply::SessionReply;
 use super::setup::Setup;
 use crate::session_registry::SessionRegistryError;
 use crate::{

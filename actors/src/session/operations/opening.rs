@@ -121,7 +121,7 @@ pub(super) async fn connect(
             Some(ManualCommits {
                 permit: Arc::new(has_lease),
                 lost: kafka.lost_commits.clone(),
-                instance_id: has_static_members.then(|| setup.claim.id.clone()),
+                instance_id: has_static_members.then(|| setup.claim.id.group_instance_id()),
             })
         }
     };

@@ -22,8 +22,8 @@ use tokio::time::Instant;
 use super::{OpFuture, Outcome, TimeoutAction, TimeoutCell, refuse, refuse_unrecorded};
 use crate::Seek;
 use crate::session::Member;
-use crate::session::mailbox::SessionReply;
 use crate::session::polls::Polls;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 
 /// How long a seek waits for commits that were sent before it.
@@ -33,7 +33,7 @@ const PENDING_COMMITS_TIMEOUT: Duration = Duration::from_secs(5);
 enum Requester {
     /// The session's client. These are the offsets up to which it may have records, where that is known.
     Client(Offsets),
-    /// An operator, who moves only the partitions in which the group's commit is the expected one.
+    /// An operator, who resets only the partitions in which the group's commit is the expected one.
     Operator(PartitionMap<Option<Offset>>),
 }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::commit::note_result;
 use super::{OpFuture, Outcome, TimeoutAction, TimeoutCell, refuse_unrecorded};
 use crate::session::Member;
-use crate::session::mailbox::SessionReply;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 use crate::{SessionError, TopicChange};
 

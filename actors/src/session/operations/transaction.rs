@@ -8,8 +8,8 @@ use sluice_types::{IsolationLevel, Offsets};
 use super::commit::skip_committed;
 use super::{ClientOp, FollowUp, OpFuture, Outcome, rejoin};
 use crate::session::Member;
-use crate::session::mailbox::SessionReply;
 use crate::session::polls::Polls;
+use crate::session::reply::SessionReply;
 use crate::session::setup::Setup;
 use crate::{EndReason, SessionError, WriteAndCommit};
 

@@ -16,7 +16,7 @@ use sluice_types::Limit;
 use tokio::time::Instant;
 
 use super::Member;
-use super::mailbox::SessionReply;
+use super::reply::SessionReply;
 use super::response::ResponseBuilder;
 use super::setup::Setup;
 use crate::{PollRequest, PollResponse, SessionError};

@@ -8,7 +8,7 @@ use sluice_types::PrincipalName;
 use tokio::time::Instant;
 
 use super::kind::PollKind;
-use crate::session::mailbox::SessionReply;
+use crate::session::reply::SessionReply;
 use crate::session::response::ResponseBuilder;
 use crate::{PollRequest, PollResponse, SessionError};
 

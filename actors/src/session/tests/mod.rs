@@ -41,6 +41,18 @@ const GROUP: &str = "group";
 /// rebalance.
 const MEMBER_TIMEOUT: &str = "6000";
 
+/// Returns what the registry has for a new session that subscribes to topics.
+pub(super) fn metadata(known_topics: KnownTopics) -> SessionMetadata {
+    SessionMetadata {
+        seek_seq: SeekSeq::NONE,
+        start_overrides: PartitionMap::new(),
+        mode: AssignmentMode::Subscribed,
+        initial_partition_counts: BTreeMap::new(),
+        known_topics,
+        pending_handover: None,
+    }
+}
+
 /// A registry with one session, which confirms every caller as its owner. It never responds to a
 /// manual assignment.
 pub(super) struct OwnerStub {
@@ -53,14 +65,7 @@ impl OwnerStub {
     /// Creates a registry that has these partition counts and topic ids for the session.
     pub(super) fn new(known_topics: KnownTopics) -> Self {
         Self {
-            metadata: SessionMetadata {
-                seek_seq: SeekSeq::NONE,
-                start_overrides: PartitionMap::new(),
-                mode: AssignmentMode::Subscribed,
-                initial_partition_counts: BTreeMap::new(),
-                known_topics,
-                pending_handover: None,
-            },
+            metadata: metadata(known_topics),
             lease: Mutex::new(Duration::MAX),
             assignment_received: Notify::new(),
         }

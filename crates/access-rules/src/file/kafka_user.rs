@@ -123,10 +123,7 @@ mod tests {
     fn a_role_gives_its_kafka_user_to_its_principals() {
         let text = format!("{USERS}[principal.a]\nroles = [\"reader\", \"billing\"]");
         let rules = Rules::parse(&text).unwrap();
-        let identity = rules.identify(Principal {
-            name: "a".parse().unwrap(),
-            roles: Vec::new(),
-        });
+        let identity = rules.identify(Principal::named("a".parse().unwrap()));
         let user = identity.rights().kafka_user().unwrap();
         assert_eq!(
             rules.kafka_user(user),
@@ -144,6 +141,7 @@ mod tests {
             let identity = rules.identify(Principal {
                 name: "a".parse().unwrap(),
                 roles: roles.map(|role| role.parse().unwrap()).to_vec(),
+                claims: Default::default(),
             });
             let user = identity.rights().kafka_user().unwrap();
             assert_eq!(user.as_str(), "audit");

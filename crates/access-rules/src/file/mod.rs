@@ -30,6 +30,7 @@ use toml::{Table, Value};
 use crate::Issuer;
 use crate::key::{contains_key, hide_keys};
 use crate::rules::{KeyEntry, Mode, Rules};
+use crate::value_rule::{Conflict, ValueRule};
 pub use kafka_user::KafkaUser;
 use principal::PrincipalEntry;
 use reader::{MistakeLog, TableReader};
@@ -138,6 +139,8 @@ fn read(text: &str, mut file: TableReader<'_>, log: &MistakeLog) -> Rules {
     for (name, role) in file.named_tables::<RoleName>("role") {
         rules.roles.insert(name, Arc::new(role::parse(role)));
     }
+    let templates = rules.roles.values().flat_map(|it| it.allowing_templates());
+    rules.value_rule = ValueRule::new(&Vec::from_iter(templates));
     for (name, table) in file.named_tables::<IssuerName>("issuer") {
         if let Some(issuer) = issuer::parse(name, table) {
             add_issuer(&mut rules, issuer, log);
@@ -162,6 +165,7 @@ fn read(text: &str, mut file: TableReader<'_>, log: &MistakeLog) -> Rules {
             log,
         );
         check_name(&rules, name, entry, log);
+        check_name_fits_roles(&rules, name, &entry.roles, log);
         let roles = entry.roles.clone();
         match name.as_str().strip_suffix('*') {
             Some(prefix) => rules.principal_prefixes.push((prefix.to_owned(), roles)),
@@ -242,6 +246,33 @@ fn check_name(rules: &Rules, name: &PrincipalName, entry: &PrincipalEntry, log: 
         let message = format!("has no keys, and there is no issuer {issuer}");
         log.add(format!("principal.{name}"), message);
     }
+}
+
+/// Reports a principal to which `{name}` in one of its roles would give nothing.
+fn check_name_fits_roles(
+    rules: &Rules,
+    name: &PrincipalName,
+    roles: &[RoleName],
+    log: &MistakeLog,
+) {
+    let mut roles = roles.iter().filter_map(|it| rules.roles.get(it));
+    if !roles.any(|role| role.allows_by_name()) {
+        return;
+    }
+    let text = name.as_str().trim_end_matches('*');
+    let message = match rules.value_rule.conflict(text) {
+        None => return,
+        Some(Conflict::Character(separator)) => format!(
+            "must not have {separator:?} in its name, because that follows a placeholder in a \
+             role, so its names could be those of another principal: rename it, or use another \
+             separator in the roles"
+        ),
+        Some(Conflict::Prefix(prefix)) => format!(
+            "would get names with {prefix:?}, which precedes a placeholder in a role, so they \
+             could be those of another principal: rename it, or use another prefix in the roles"
+        ),
+    };
+    log.add(format!("principal.{name}"), message);
 }
 
 fn add_credentials(

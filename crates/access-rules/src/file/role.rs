@@ -1,15 +1,13 @@
 //! Reads a role, which grants rights to topics and groups: `[role.billing]`.
 
-use std::sync::Arc;
-
 use sluice_types::{AdminRight, FilterField};
 use toml::Value;
 
 use super::reader::TableReader;
-use crate::Pattern;
-use crate::filter_rule::{FilterRule, Template};
+use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
+use crate::template::Template;
 
 /// Reads a role's limits and its rights, such as the topics that it may read.
 pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
@@ -52,7 +50,7 @@ fn filter_rule(mut rule: TableReader<'_>) -> FilterRule {
             "is missing, for example topics = [\"notifications\"]",
         );
     }
-    let topics = Arc::new(patterns(&mut rule, "topics"));
+    let topics = patterns(&mut rule, "topics");
     let mut fields = Vec::new();
     if let Some(keys) = rule.texts("key") {
         fields.push((FilterField::Key, keys));
@@ -77,7 +75,7 @@ fn filter_rule(mut rule: TableReader<'_>) -> FilterRule {
 }
 
 fn patterns(role: &mut TableReader<'_>, key: &'static str) -> PatternList {
-    role.list::<Pattern>(key).into()
+    PatternList::new(role.list(key))
 }
 
 fn positive(value: &Value) -> Option<u32> {

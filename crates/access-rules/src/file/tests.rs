@@ -113,6 +113,7 @@ fn one_role_is_enough_for_kafka_clients_of_its_own() {
         let identity = rules.identify(Principal {
             name: "corp/billing".parse().unwrap(),
             roles: roles.map(str::to_owned).into(),
+            claims: Default::default(),
         });
         assert_eq!(identity.rights().has_own_kafka_clients(), expected);
     }
@@ -405,7 +406,6 @@ fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
     let sender = crate::IdentifiedSender {
         principal: till,
         credential: crate::CredentialKind::Certificate,
-        claims: Default::default(),
     };
     let validity = Default::default();
     let grant = crate::Grant { sender, validity };

@@ -37,7 +37,7 @@ impl TokenClaimPath {
         find(claims, &self.0)
     }
 
-    /// Returns the texts for a filter: the claim if it is a string or an integer, or such items of
+    /// Returns the texts for a placeholder: the claim if it is a string or an integer, or such items of
     /// it.
     pub(crate) fn texts(&self, claims: &Value) -> BTreeSet<String> {
         let items = match self.find(claims) {

@@ -284,6 +284,7 @@ fn a_stored_principal_has_the_roles_that_the_current_file_gives_to_its_claims() 
     let principal = sluice_types::Principal {
         name: "corp/x".parse().unwrap(),
         roles: vec!["/team/one".to_owned()],
+        claims: Default::default(),
     };
     for (settings, expected) in [
         (

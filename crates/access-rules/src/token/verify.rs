@@ -129,6 +129,7 @@ fn principal(claims: &Value, issuer: &Issuer) -> Result<Principal, InvalidToken>
     Ok(Principal {
         name: name.ok_or_else(no_name)?,
         roles: role_values(claims, issuer),
+        claims: sluice_types::TokenClaims::new(),
     })
 }
 

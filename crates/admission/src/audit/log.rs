@@ -257,7 +257,7 @@ mod tests {
             target: None,
             selection: None,
             push: None,
-            moves: None,
+            resets: None,
         }
     }
 

@@ -156,9 +156,9 @@ pub struct AuditedRequest<'a> {
     /// with a selection gets a line of its own, whatever its action is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selection: Option<serde_json::Value>,
-    /// The partitions in which a group was moved, each with its offsets and its result.
+    /// The partitions in which the offsets of a group were reset, each with its offsets and its result.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub moves: Option<serde_json::Value>,
+    pub resets: Option<serde_json::Value>,
     /// The URL and the name of the secret with which a queue is to push.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub push: Option<serde_json::Value>,
@@ -175,8 +175,9 @@ pub enum AuditedAction {
     Commit,
     /// Moves a session to other offsets.
     Seek,
-    /// Moves a group to other offsets.
-    SeekGroup,
+    /// Resets the offsets of a group.
+    ResetOffsets,
+    DeleteGroup,
     /// Assigns partitions to a session.
     Assign,
     /// Ends a session.
@@ -259,7 +260,8 @@ impl AuditedAction {
         match self {
             Self::Subscribe
             | Self::Seek
-            | Self::SeekGroup
+            | Self::ResetOffsets
+            | Self::DeleteGroup
             | Self::Assign
             | Self::Delete
             | Self::EndSession

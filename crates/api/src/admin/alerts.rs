@@ -4,6 +4,7 @@ use sluice_monitor::{
     Alert, AlertsQuery, Backlog, BacklogSample, QueueRate, QueueRateHistoryQuery,
 };
 
+use super::scope::{Scope, serve_scoped};
 use super::{ListLimit, Query, ask_all, is_selected};
 use crate::prelude::*;
 use crate::queues::description::may_read;
@@ -14,9 +15,12 @@ operation! {
     /// The overview of the console shows this list, and Prometheus' rules fire on it. It is a few seconds
     /// old; what needs figures from Kafka can take two times `metrics.lag_interval`. A filter keeps
     /// the alerts that can hide others, such as `node_silent` and `kafka_unreachable`.
-    LIST: GET "/api/alerts" => serve_here(list),
-    access: Admin(Read),
-    errors: &[&[KafkaTimeout]],
+    ///
+    /// The client port lists only the alerts of your sessions, groups and queues, and `not_measured` in
+    /// place of those that can hide them.
+    LIST: GET "/api/alerts" => serve_scoped(list),
+    access: AdminOrPrincipals(Read),
+    errors: &[KAFKA_ERRORS],
     query: AlertQuery,
     openapi: {
         operation_id = "listAlerts",
@@ -37,7 +41,7 @@ struct AlertQuery {
 
 /// A list of alerts.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"alerts": [{"kind": "no_workers", "severity": "warning", "detail": "It has 5,000 messages and no worker.", "nodes": [], "group_id": null, "queue": "thumbnails", "consumer_id": null}], "total": 1}))]
+#[schema(example = json!({"alerts": [{"kind": "no_workers", "severity": "warning", "detail": "It has 5,000 messages and no worker.", "nodes": [], "group_id": null, "queue": "thumbnails", "consumer_id": null, "principal": null}], "total": 1}))]
 pub struct AlertList {
     pub alerts: Vec<Alert>,
     /// How many alerts match, also beyond `limit`.
@@ -48,7 +52,7 @@ pub(super) fn of_node(state: &AppState, _: &AlertsQuery) -> Option<Vec<Alert>> {
     state.monitor.latest_alerts()
 }
 
-async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Result<Reply, Problem> {
+async fn of_cluster(request: &RequestContext) -> Vec<Alert> {
     let (mut responses, silent) = ask_all(request, &AlertsQuery, of_node).await;
     // A node that has not joined its cluster is not among the nodes.
     let state = request.state();
@@ -57,7 +61,16 @@ async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Resu
         responses.push((own, state.monitor.latest_alerts()));
     }
     responses.extend(silent.into_iter().map(|node| (node, None)));
-    let mut alerts = Alert::of_cluster(responses);
+    Alert::of_cluster(responses)
+}
+
+async fn list(
+    request: &RequestContext,
+    scope: &Scope,
+    Query(query): Query<AlertQuery>,
+) -> Result<AlertList, Problem> {
+    let all = scope.gather(of_cluster(request)).await;
+    let mut alerts = scope.alerts(&all).await?;
     alerts.retain(|alert| {
         let group = alert.group_id.as_ref().map(GroupId::as_str);
         let queue = alert.queue.as_ref().map(QueueName::as_str);
@@ -73,16 +86,17 @@ async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Resu
             alert.detail.push_str(&message_detail.text);
         }
     }
-    Reply::json(&AlertList { alerts, total })
+    Ok(AlertList { alerts, total })
 }
 
 operation! {
     /// Returns the lag of a group, or the depth and the rates of a queue, in the last 20 minutes.
     ///
-    /// Without a parameter, it is the lag of all groups together.
-    BACKLOG: GET "/api/backlog" => serve_here(backlog),
-    access: Admin(Read),
-    errors: &[&[KafkaTimeout]],
+    /// Without a parameter, it is the lag of all groups together. The client port returns samples
+    /// only for a queue that you may view, or a group of which you see all sessions.
+    BACKLOG: GET "/api/backlog" => serve_scoped(backlog),
+    access: AdminOrPrincipals(Read),
+    errors: &[KAFKA_ERRORS],
     query: BacklogQuery,
     openapi: {
         operation_id = "backlog",
@@ -98,13 +112,13 @@ struct BacklogQuery {
 }
 
 /// A backlog over time.
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(example = json!({"samples": [{"at": 1704537600000i64, "records": 701}, {"at": 1704537630000i64, "records": null}], "rates": []}))]
-struct BacklogCurve {
+pub(super) struct BacklogCurve {
     /// The oldest first, at irregular times. Empty if nothing was measured.
-    samples: Vec<BacklogSample>,
+    pub(super) samples: Vec<BacklogSample>,
     /// For a queue, how many deliveries have finished and failed, the oldest first. Otherwise empty.
-    rates: Vec<QueueRate>,
+    pub(super) rates: Vec<QueueRate>,
 }
 
 pub(super) fn queue_rates(state: &AppState, query: &QueueRateHistoryQuery) -> Vec<QueueRate> {
@@ -117,8 +131,9 @@ pub(super) fn samples(state: &AppState, backlog: &Backlog) -> Vec<BacklogSample>
 
 async fn backlog(
     request: &RequestContext,
+    scope: &Scope,
     Query(query): Query<BacklogQuery>,
-) -> Result<Reply, Problem> {
+) -> Result<BacklogCurve, Problem> {
     let monitor = &request.state().monitor;
     let backlog = match query.name {
         Some(ApiGroupId(group)) => match monitor.registry().queue_of_group(&group) {
@@ -127,6 +142,9 @@ async fn backlog(
         },
         None => Backlog::AllGroups,
     };
+    if !scope.sees_backlog(&backlog).await? {
+        return Ok(BacklogCurve::default());
+    }
     let (responses, _) = ask_all(request, &backlog, samples).await;
     let samples = responses.into_iter().flat_map(|(_, samples)| samples);
     let samples = monitor.backlog_curve(samples.collect());
@@ -136,5 +154,5 @@ async fn backlog(
         rates.extend(responses.into_iter().flat_map(|(_, rates)| rates));
         rates.sort_by_key(|rate| rate.at);
     }
-    Reply::json(&BacklogCurve { samples, rates })
+    Ok(BacklogCurve { samples, rates })
 }

@@ -68,13 +68,14 @@ pub struct ClusterNode {
     pub left: bool,
 }
 
-/// The state of a node. `alive`; `draining`: its sessions move to other nodes, and it gets no new
-/// ones; `excluded`: the same, because it does not reach Kafka or cannot be reached; `dead`: other nodes
-/// take over its sessions.
+/// The state of a node. `alive`; `busy`: it is alive, but has refused requests with `node_busy` in the
+/// last minute; `draining`: its sessions move to other nodes, and it gets no new ones; `excluded`: the
+/// same, because it does not reach Kafka or cannot be reached; `dead`: other nodes take over its sessions.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ClusterNodeState {
     Alive,
+    Busy,
     Draining,
     Excluded,
     Dead,
@@ -90,13 +91,21 @@ pub enum ClusterNodeRole {
     Learner,
 }
 
+/// What a node says about itself, beyond what the registry knows.
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeStatus {
+    /// The fingerprint of its access rules.
+    pub(super) access_rules: String,
+    pub(super) is_busy: bool,
+}
+
 impl ClusterResponse {
-    /// Creates the response of `GET /api/cluster`. `access_rules` has the fingerprints of the nodes
-    /// that have responded.
-    pub fn new(report: ClusterReport, access_rules: &BTreeMap<NodeName, String>) -> Self {
+    /// Creates the response of `GET /api/cluster`. `statuses` are those of the nodes that have
+    /// responded.
+    pub(super) fn new(report: ClusterReport, statuses: &BTreeMap<NodeName, NodeStatus>) -> Self {
         let nodes = report.nodes.into_iter().map(|node| {
-            let access_rules = access_rules.get(&node.node.id.name).cloned();
-            ClusterNode::new(node, access_rules)
+            let status = statuses.get(&node.node.id.name);
+            ClusterNode::new(node, status)
         });
         Self {
             id: report.id.map(|id| id.to_string()),
@@ -108,7 +117,8 @@ impl ClusterResponse {
 }
 
 impl ClusterNode {
-    fn new(report: NodeReport, access_rules: Option<String>) -> Self {
+    fn new(report: NodeReport, status: Option<&NodeStatus>) -> Self {
+        let is_busy = status.is_some_and(|status| status.is_busy);
         let millis = |lease: std::time::Duration| u64::try_from(lease.as_millis());
         let address = report.node.address.to_string();
         Self {
@@ -116,6 +126,7 @@ impl ClusterNode {
             address: (address != UNUSED_ADDRESS).then_some(address),
             state: match report.node.state {
                 NodeState::Alive if report.node.is_excluded => ClusterNodeState::Excluded,
+                NodeState::Alive if is_busy => ClusterNodeState::Busy,
                 NodeState::Alive => ClusterNodeState::Alive,
                 NodeState::Draining => ClusterNodeState::Draining,
                 NodeState::Dead => ClusterNodeState::Dead,
@@ -129,7 +140,7 @@ impl ClusterNode {
             version: report.node.release,
             applied: report.applied,
             lease_ms: report.lease.and_then(|lease| millis(lease).ok()),
-            access_rules,
+            access_rules: status.map(|status| status.access_rules.clone()),
             left: report.has_left,
         }
     }

@@ -1,10 +1,14 @@
 //! Lists what has happened in the cluster, and sends it as a stream.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures::{Stream, stream};
-use sluice_monitor::Event;
+use sluice_access_rules::Rules;
+use sluice_monitor::{Event, EventKind, Monitor};
+use tokio::sync::watch;
 
+use super::scope::{Scope, serve_scoped};
 use super::{ListLimit, Query, is_selected};
 use crate::prelude::*;
 
@@ -16,10 +20,10 @@ operation! {
     /// Lists what has happened to the sessions, queues and nodes of the cluster, the newest first.
     ///
     /// Each node keeps the last 20,000 events of all nodes in memory. Those of other nodes arrive
-    /// within about two seconds.
-    LIST: GET "/api/events" => serve_here(list),
-    access: Admin(Read),
-    errors: &[],
+    /// within about two seconds. The client port lists only those of your sessions, groups and queues.
+    LIST: GET "/api/events" => serve_scoped(list),
+    access: AdminOrPrincipals(Read),
+    errors: &[KAFKA_ERRORS],
     query: EventQuery,
     openapi: {
         operation_id = "listEvents",
@@ -30,8 +34,8 @@ operation! {
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 struct EventQuery {
-    /// Only events of this session
-    consumer_id: Option<Text<255>>,
+    /// Only events of the sessions with this full id or name
+    consumer_id: Option<Text<2_000>>,
     /// Only events of the sessions of this group
     group_id: Option<Text<255>>,
     /// Only events of this queue
@@ -46,24 +50,39 @@ struct EventQuery {
     limit: ListLimit,
 }
 
-impl EventQuery {
+/// A query that is cheap to apply, because that is done while the log is locked.
+struct EventFilter {
+    query: EventQuery,
+    kinds: Option<HashSet<EventKind>>,
+}
+
+impl EventFilter {
+    fn new(query: EventQuery) -> Self {
+        let parse_kind = |name: &str| serde_json::from_value(json!(name)).ok();
+        let names = query.kind.as_ref().map(|Text(names)| names.split(','));
+        let kinds = names.map(|names| names.filter_map(parse_kind).collect());
+        Self { query, kinds }
+    }
+
     fn selects(&self, event: &Event) -> bool {
-        let has_kind = |Text(kinds): &Text<1_000>| {
-            let kind: Value = json!(event.kind);
-            kinds.split(',').any(|it| kind == it)
+        let Self { query, kinds } = self;
+        let has_session = |Text(text): &Text<2_000>| {
+            let session = event.consumer_id.as_ref();
+            session.is_some_and(|id| id.is_named(text))
         };
-        let consumer = event.consumer_id.as_ref();
         let group = event.group_id.as_ref();
-        let since = self.since.as_ref().map_or(0, |since| since.0.get());
+        let since = query.since.as_ref().map_or(0, |since| since.0.get());
         usize::try_from(event.at).is_ok_and(|at| at >= since)
-            && is_selected(self.consumer_id.as_ref(), consumer.map(|id| id.as_str()))
-            && is_selected(self.group_id.as_ref(), group.map(|id| id.as_str()))
+            && query.consumer_id.as_ref().is_none_or(has_session)
+            && is_selected(query.group_id.as_ref(), group.map(|id| id.as_str()))
             && is_selected(
-                self.queue.as_ref(),
+                query.queue.as_ref(),
                 event.queue.as_ref().map(QueueName::as_str),
             )
-            && is_selected(self.node.as_ref(), Some(event.node.as_str()))
-            && self.kind.as_ref().is_none_or(has_kind)
+            && is_selected(query.node.as_ref(), Some(event.node.as_str()))
+            && kinds
+                .as_ref()
+                .is_none_or(|kinds| kinds.contains(&event.kind))
     }
 }
 
@@ -75,11 +94,17 @@ pub struct EventList {
     pub events: Vec<Arc<Event>>,
 }
 
-async fn list(request: &RequestContext, Query(query): Query<EventQuery>) -> Result<Reply, Problem> {
-    let log = request.state().monitor.events();
-    let events = log.select(0, |it| query.selects(it)).0.into_iter().rev();
-    let events = events.take(query.limit.get()).collect();
-    Reply::json(&EventList { events })
+async fn list(
+    _: &RequestContext,
+    scope: &Scope,
+    Query(query): Query<EventQuery>,
+) -> Result<EventList, Problem> {
+    let limit = query.limit.get();
+    let filter = EventFilter::new(query);
+    let selects = |event: &Event| filter.selects(event);
+    let (mut events, _) = scope.events(0, limit, selects).await?;
+    events.reverse();
+    Ok(EventList { events })
 }
 
 operation! {
@@ -88,7 +113,7 @@ operation! {
     /// `Accept` selects Server-Sent Events (the default) or NDJSON. With `Last-Event-ID`, any node
     /// continues the stream. It repeats the events of a few seconds then: recognise them by `id`.
     STREAM: GET "/api/events/stream" => serve_stream(open),
-    access: Admin(Read),
+    access: AdminOrPrincipals(Read),
     effect: Read,
     audit: Stream,
     response_type: Stream,
@@ -109,27 +134,55 @@ async fn open(
     let resumed_at = request
         .last_event_id()
         .and_then(|id| id.parse::<i64>().ok());
-    let since = resumed_at.map_or(0, |at| at.saturating_sub(OVERLAP_MS));
-    let limit = resumed_at.map_or(query.limit.get(), |_| usize::MAX);
-    let monitor = request.state().monitor.clone();
-    let framing = request.framing();
-    let start = (monitor, query, 0, limit);
-    Ok(stream::unfold(
-        start,
-        move |(monitor, query, mut after, mut limit)| async move {
-            let mut events = Events::new(framing);
-            while events.size() == 0 {
-                monitor.events().wait(after).await;
-                let selects = |event: &Event| event.at >= since && query.selects(event);
-                let (new, last) = monitor.events().select(after, selects);
-                for event in &new[new.len().saturating_sub(limit)..] {
-                    let json = serde_json::to_vec(event).unwrap_or_default();
-                    events.push(None, Some(&event.at.to_string()), &json);
-                }
-                after = last;
-                limit = usize::MAX;
+    let follower = Follower {
+        monitor: request.state().monitor.clone(),
+        scope: Scope::of(&request)?,
+        rules: request.state().access.watch_rules(),
+        framing: request.framing(),
+        since: resumed_at.map_or(0, |at| at.saturating_sub(OVERLAP_MS)),
+        limit: resumed_at.map_or(query.limit.get(), |_| usize::MAX),
+        after: 0,
+        filter: EventFilter::new(query),
+    };
+    Ok(stream::unfold(follower, |mut follower| async move {
+        let events = follower.next_events().await;
+        Some((events, follower))
+    }))
+}
+
+/// The state of a stream of events.
+struct Follower {
+    monitor: Arc<Monitor>,
+    scope: Scope,
+    rules: watch::Receiver<Option<Arc<Rules>>>,
+    filter: EventFilter,
+    framing: Framing,
+    /// The time before which events are left out.
+    since: i64,
+    /// The most events in the next batch. Only the first one is limited.
+    limit: usize,
+    /// The number of the last event that was considered.
+    after: u64,
+}
+
+impl Follower {
+    async fn next_events(&mut self) -> Result<Events, Problem> {
+        let mut events = Events::new(self.framing);
+        while events.size() == 0 {
+            tokio::select! {
+                () = self.monitor.events().wait(self.after) => {}
+                Ok(()) = self.rules.changed() => {}
             }
-            Some((Ok(events), (monitor, query, after, limit)))
-        },
-    ))
+            self.scope.renew()?;
+            let selects = |event: &Event| event.at >= self.since && self.filter.selects(event);
+            let (new, last) = self.scope.events(self.after, self.limit, selects).await?;
+            for event in self.scope.redact(new) {
+                let json = serde_json::to_vec(&event).unwrap_or_default();
+                events.push(None, Some(&event.at.to_string()), &json);
+            }
+            self.after = last;
+            self.limit = usize::MAX;
+        }
+        Ok(events)
+    }
 }

@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
+use sluice_kafka::admin::MemberDescription;
 use sluice_monitor::GroupPartition;
 
+use super::scope::{Scope, serve_scoped};
 use super::{ListLimit, PageNumber, Query};
 use crate::prelude::*;
 
@@ -12,8 +14,11 @@ operation! {
     /// Lists the groups that have had a session in the last 6 hours, the highest lag first.
     ///
     /// The lag is measured in the background, and each request has it measured again.
-    LIST: GET "/api/groups" => serve_here(list),
-    access: Admin(Read),
+    ///
+    /// The client port lists the groups in which you see a session, with the topics of these sessions.
+    /// If a group has other sessions too, its lag is `null`: describe it instead.
+    LIST: GET "/api/groups" => serve_scoped(list),
+    access: AdminOrPrincipals(Read),
     errors: &[&[KafkaTimeout]],
     query: GroupQuery,
     openapi: {
@@ -64,7 +69,12 @@ pub struct NativeGroups {
     pub error: Option<String>,
 }
 
-async fn native_groups(request: &RequestContext, search: &str, limit: usize) -> NativeGroups {
+async fn native_groups(
+    request: &RequestContext,
+    scope: &Scope,
+    search: &str,
+    limit: usize,
+) -> NativeGroups {
     let refused = |error: String| NativeGroups {
         error: Some(error),
         ..NativeGroups::default()
@@ -80,7 +90,7 @@ async fn native_groups(request: &RequestContext, search: &str, limit: usize) -> 
         Err(error) => return refused(error.to_string()),
     };
     let state = request.state();
-    let recent = state.monitor.recent_groups();
+    let recent = scope.groups();
     groups.retain(|id| {
         let required = RequiredRights {
             group: Some(id),
@@ -108,24 +118,32 @@ pub struct ListedGroup {
     /// The records after its committed offsets; `null` if Kafka has not told.
     #[schema(required)]
     pub lag_records: Option<i64>,
-    /// How long the oldest of them has been in its log at least, in milliseconds.
+    /// The age of the oldest of them, in milliseconds.
     #[schema(required)]
     pub lag_ms: Option<u64>,
 }
 
-async fn list(request: &RequestContext, Query(query): Query<GroupQuery>) -> Result<Reply, Problem> {
+async fn list(
+    request: &RequestContext,
+    scope: &Scope,
+    Query(query): Query<GroupQuery>,
+) -> Result<GroupList, Problem> {
     let monitor = &request.state().monitor;
     let lags = monitor.group_lags().await;
     let mut sessions = HashMap::<GroupId, usize>::new();
-    for session in monitor.registry().list(None, None, usize::MAX) {
+    for session in scope.sessions(None) {
         *sessions.entry(session.spec.group_id.clone()).or_default() += 1;
     }
     let text = query.search.as_ref().map_or("", |text| &text.0);
     let mut groups = Vec::new();
-    for (id, reading) in monitor.recent_groups() {
+    for (id, group) in scope.groups() {
+        let reading = group.reading;
         let mut topics = reading.topics.iter();
         if id.as_str().contains(text) || topics.any(|topic| topic.as_str().contains(text)) {
-            let lag = lags.as_ref().and_then(|lags| lags.value.get(&id));
+            let lag = match &lags {
+                Some(lags) if group.is_complete => lags.value.get(&id),
+                _ => None,
+            };
             groups.push(ListedGroup {
                 sessions: sessions.get(&id).copied().unwrap_or(0),
                 group_id: ApiGroupId(id),
@@ -140,10 +158,10 @@ async fn list(request: &RequestContext, Query(query): Query<GroupQuery>) -> Resu
     let start = query.limit.start_of(query.page.as_ref());
     let page = groups.into_iter().skip(start).take(query.limit.get());
     let native = match query.native {
-        Some(Flag(true)) => Some(native_groups(request, text, query.limit.get()).await),
+        Some(Flag(true)) => Some(native_groups(request, scope, text, query.limit.get()).await),
         _ => None,
     };
-    Reply::json(&GroupList {
+    Ok(GroupList {
         native,
         groups: page.collect(),
         total,
@@ -156,8 +174,10 @@ operation! {
     ///
     /// It has the topics that its members read, and those of its sessions in the last 6 hours;
     /// failing these, those with its offsets. A group that does not exist has no members and no partitions.
-    DESCRIBE: GET "/api/groups/{group}" => serve_here(describe),
-    access: Admin(Read),
+    ///
+    /// On the client port, it needs the right for the group, and leaves out the topics that you may not read.
+    DESCRIBE: GET "/api/groups/{group}" => serve_scoped(describe),
+    access: AdminOrPrincipals(Read),
     errors: &[KAFKA_ERRORS, &[PartitionUnavailable]],
     openapi: {
         operation_id = "describeGroup",
@@ -185,7 +205,7 @@ pub struct GroupMember {
     #[schema(value_type = Option<String>, required)]
     pub consumer_id: Option<ConsumerId>,
     pub client_id: String,
-    /// The address from which it connects to Kafka.
+    /// The address from which it connects to Kafka. For a session, it is empty on the client port.
     pub host: String,
     #[schema(value_type = BTreeMap<ApiTopicName, Vec<ApiPartition>>)]
     pub assignment: Partitions,
@@ -207,51 +227,59 @@ pub(super) fn group_in_path(request: &RequestContext) -> Result<GroupId, Problem
     parse_text(&name).map_err(|message| invalid_field("group", message))
 }
 
-struct GroupInPath(GroupId);
+struct DescribedGroup {
+    id: GroupId,
+    port: PortKind,
+}
 
-impl Input for GroupInPath {
+impl Input for DescribedGroup {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.check_no_query()?;
-        group_in_path(request).map(Self)
+        Ok(Self {
+            id: group_in_path(request)?,
+            port: request.port(),
+        })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
+        Scope::rights_for_group(self.port, &self.id)
     }
 }
 
 async fn describe(
     request: &RequestContext,
-    GroupInPath(id): GroupInPath,
-) -> Result<Reply, Problem> {
+    scope: &Scope,
+    DescribedGroup { id, .. }: DescribedGroup,
+) -> Result<GroupDescription, Problem> {
     let monitor = &request.state().monitor;
-    let mut reading = monitor.recent_groups().remove(&id).unwrap_or_default();
+    let mut reading = scope.reading_of(&id);
     let members = monitor.group_members(&id, &reading).await?;
-    for member in members.iter().flatten() {
-        reading.subscribed = true;
-        reading
-            .topics
-            .extend(member.partitions.topics().keys().cloned());
-    }
-    if reading.topics.is_empty() {
-        reading.topics = monitor.committed_topics(&id).await?;
-    }
-    let partitions = monitor.group_partitions(&id, &reading).await?;
-    let describe = |member: sluice_kafka::admin::MemberDescription| {
-        let session = member.instance_id.and_then(|it| it.parse().ok());
-        let session = session.and_then(|it| monitor.registry().lookup(&it));
-        let session = session.filter(|session| session.spec.group_id == id);
-        GroupMember {
+    let sessions = monitor.registry().sessions_by_instance_id(&id);
+    let describe = |member: MemberDescription| {
+        let session = member.instance_id.as_ref().and_then(|it| sessions.get(it));
+        let member = scope.member(member, session)?;
+        Some(GroupMember {
             member_id: member.member_id,
-            consumer_id: session.map(|session| session.id.clone()),
+            consumer_id: session.cloned(),
             client_id: member.client_id,
             host: member.host,
             assignment: member.partitions,
-        }
+        })
     };
-    Reply::json(&GroupDescription {
-        members: members.map(|members| members.into_iter().map(describe).collect()),
+    let members = members.map(|members| Vec::from_iter(members.into_iter().filter_map(describe)));
+    for member in members.iter().flatten() {
+        reading.subscribed = true;
+        let topics = member.assignment.topics().keys();
+        reading.topics.extend(topics.cloned());
+    }
+    if reading.topics.is_empty() {
+        reading.topics = monitor.committed_topics(&id, &reading).await?;
+        reading.topics.retain(|topic| scope.sees_topic(topic));
+    }
+    let partitions = monitor.group_partitions(&id, &reading).await?;
+    Ok(GroupDescription {
         group_id: ApiGroupId(id),
+        members,
         partitions,
     })
 }

@@ -1,51 +1,72 @@
-//! Serves operators: alerts, metrics, sessions, groups, queues, streams, events and nodes.
+//! Serves operators: alerts, metrics, sessions, groups, streams, events and nodes. With access rules,
+//! the client port serves a part of this to every principal, within its [scope].
 
 pub(crate) mod alerts;
 pub mod cluster_response;
+mod delete_group;
 pub(crate) mod events;
 pub(crate) mod groups;
 mod metrics;
 mod nodes;
-pub(crate) mod queues;
-pub(crate) mod seek;
+pub(crate) mod reset_offsets;
+pub(crate) mod scope;
+mod session_name;
 pub(crate) mod session_response;
 mod sessions;
 mod streams;
+pub(crate) mod usage;
 
-use sluice_cluster::group_move::LostCommitsQuery;
-use sluice_cluster::operations::{OperatorSeek, PeerCall};
-use sluice_http::peer::AccessRulesQuery;
+use sluice_cluster::operations::{OperatorSeek, PeerCall, ask_living_nodes};
+use sluice_cluster::reset_offsets::LostCommitsQuery;
 use sluice_monitor::{
     AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, QueueRateHistoryQuery,
     QueueRatesQuery,
 };
+use sluice_services::RateUsageQuery;
+use tokio::time::Instant;
 
 use crate::prelude::*;
 
+/// The requests that teams can send too. Each handler must take what it shows from its
+/// [`Scope`](scope::Scope).
+pub(crate) static SCOPED_API: ApiDefinition = ApiDefinition {
+    routes: &[
+        &alerts::LIST,
+        &alerts::BACKLOG,
+        &sessions::LIST,
+        &sessions::INSPECT,
+        &sessions::END,
+        &groups::LIST,
+        &groups::DESCRIBE,
+        &delete_group::DELETE,
+        &reset_offsets::PREVIEW,
+        &reset_offsets::RESET,
+        &events::LIST,
+        &events::STREAM,
+    ],
+    ..API
+};
+
+/// The same on the client port.
+pub(crate) static TEAM_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Client],
+    ..SCOPED_API
+};
+
+/// The requests that only operators can send.
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],
     tag: "operations",
     dialect: &Dialect::SLUICE,
     routes: &[
-        &alerts::LIST,
-        &alerts::BACKLOG,
         &metrics::METRICS,
-        &sessions::LIST,
-        &sessions::INSPECT,
-        &groups::LIST,
-        &groups::DESCRIBE,
-        &seek::PREVIEW,
-        &seek::SEEK,
         &streams::LIST,
-        &queues::LIST,
-        &events::LIST,
-        &events::STREAM,
         &metrics::RATES,
+        &usage::LIST,
         &nodes::SHOW,
         &nodes::DRAIN,
         &nodes::UNDRAIN,
         &nodes::REMOVE,
-        &sessions::END,
     ],
 };
 
@@ -55,9 +76,11 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     query_route!(streams::StreamsQuery, streams::node_streams),
     query_route!(sessions::SessionsQuery, sessions::live_sessions),
     query_route!(sessions::SessionQuery, sessions::session_detail),
-    query_route!(AccessRulesQuery, nodes::access_rules),
+    query_route!(nodes::NodeStatusQuery, nodes::status),
     query_route!(EventsQuery, |state, it| state.monitor.event_batch(*it)),
+    query_route!(RateUsageQuery, |state, _| state.limits.usage()),
     query_route!(AlertsQuery, alerts::of_node),
+    query_route!(usage::UsageQuery, usage::of_node),
     query_route!(Backlog, alerts::samples),
     query_route!(QueueRateHistoryQuery, alerts::queue_rates),
     query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
@@ -66,13 +89,18 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
 ];
 
 /// Sends a query to all nodes, also to this one. Returns their responses, and the silent nodes.
+///
+/// The wait does not depend on the request's deadline, because other requests can share the result.
 pub(crate) async fn ask_all<Q: PeerCall>(
     request: &RequestContext,
     query: &Q,
     respond: fn(&AppState, &Q) -> Q::Response,
 ) -> (Vec<(NodeName, Q::Response)>, Vec<NodeName>) {
-    let nodes = request.state().monitor.registry().nodes();
-    let asking = request.ask_nodes(&nodes, query, respond, RequestStep::AskNodesBriefly);
+    let state = request.state();
+    let nodes = state.monitor.registry().nodes();
+    let own = || respond(state, query);
+    let deadline = Instant::now() + RequestStep::AskNodesBriefly.max_time();
+    let asking = ask_living_nodes(&state.peers, &state.identity, &nodes, query, own, deadline);
     let mut responses = Vec::new();
     let mut silent = Vec::new();
     for (node, response) in asking.await {
@@ -93,12 +121,8 @@ impl<T: sluice_http::input::RequestType> Input for Query<T> {
         Fields::from_query(query, errors).parse().map(Self)
     }
 
-    /// A stream ends when this right is lost.
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            admin: Some(sluice_types::AdminRight::Read),
-            ..RequiredRights::default()
-        }
+        RequiredRights::default()
     }
 }
 

@@ -1,10 +1,10 @@
 //! Reports and changes the nodes of the cluster, for operators.
 
 use sluice_cluster::NodeAdminError;
-use sluice_http::peer::AccessRulesQuery;
+use sluice_cluster::operations::PeerCall;
 use sluice_raft::agent::NodeChangeError;
 
-use crate::admin::cluster_response::ClusterResponse;
+use crate::admin::cluster_response::{ClusterResponse, NodeStatus};
 use crate::prelude::*;
 
 operation! {
@@ -21,23 +21,31 @@ operation! {
     }
 }
 
-pub(super) fn access_rules(state: &AppState, _: &AccessRulesQuery) -> String {
-    state.access.fingerprint()
+/// A request to a node for its [`NodeStatus`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeStatusQuery;
+
+impl PeerCall for NodeStatusQuery {
+    const NAME: &'static str = "node-status";
+
+    type Response = NodeStatus;
+}
+
+pub(super) fn status(state: &AppState, _: &NodeStatusQuery) -> NodeStatus {
+    NodeStatus {
+        access_rules: state.access.fingerprint(),
+        is_busy: state.monitor.overload.is_busy(),
+    }
 }
 
 async fn show(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
     let report = state.member.report().await;
     let nodes: Vec<_> = report.nodes.iter().map(|it| it.node.clone()).collect();
-    let asking = request.ask_nodes(
-        &nodes,
-        &AccessRulesQuery,
-        access_rules,
-        RequestStep::AskNodes,
-    );
+    let asking = request.ask_nodes(&nodes, &NodeStatusQuery, status, RequestStep::AskNodes);
     let responses = asking.await.into_iter();
-    let fingerprints = responses.filter_map(|(name, response)| Some((name, response?)));
-    Reply::json(&ClusterResponse::new(report, &fingerprints.collect()))
+    let statuses = responses.filter_map(|(name, response)| Some((name, response?)));
+    Reply::json(&ClusterResponse::new(report, &statuses.collect()))
 }
 
 operation! {

@@ -8,7 +8,7 @@ use sluice_raft::Session;
 use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName, TopicName};
 use utoipa::ToSchema;
 
-use crate::prelude::{ApiAssignmentMode, ApiConsumerId, ApiGroupId, ApiTopicName};
+use crate::prelude::{ApiAssignmentMode, ApiGroupId, ApiTopicName};
 
 /// A page of the list of sessions.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -24,10 +24,10 @@ pub struct ConsumerList {
     /// How many sessions have which diagnosis, among those that match all filters except `cause`.
     #[schema(value_type = BTreeMap<String, usize>)]
     pub causes: BTreeMap<Cause, usize>,
-    /// The nodes that did not respond within 250 ms.
+    /// The nodes that did not respond within 250 ms. Empty on the client port.
     #[schema(value_type = Vec<String>)]
     pub silent_nodes: Vec<NodeName>,
-    /// The nodes that cannot reach Kafka.
+    /// The nodes that cannot reach Kafka. Empty on the client port.
     #[schema(value_type = Vec<String>)]
     pub nodes_without_kafka: Vec<NodeName>,
 }
@@ -35,7 +35,9 @@ pub struct ConsumerList {
 /// A session in the list of sessions.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct ListedConsumer {
-    #[schema(value_type = ApiConsumerId)]
+    /// The full id: the name that the client has chosen, then `:GROUP` for a consumer instance, and
+    /// `@PRINCIPAL` under enforced access rules.
+    #[schema(value_type = String)]
     pub consumer_id: ConsumerId,
     /// When the session was created, in milliseconds since 1970-01-01 UTC.
     pub created_at: i64,

@@ -9,10 +9,12 @@ use sluice_cluster::ownership::{DeleteReason, Error};
 use sluice_monitor::{Cause, Event, LiveSession, SessionDetail};
 use sluice_raft::Session;
 
+use super::scope::{Scope, serve_scoped};
+use super::session_name::{SessionName, find_named};
 use super::session_response::{ConsumerList, InspectedConsumer, ListedConsumer};
 use super::{ListLimit, PageNumber, Query, ask_all, is_selected};
 use crate::prelude::*;
-use crate::sessions::{SessionToDelete, delete};
+use crate::sessions::delete;
 
 /// The most events in the response about a session.
 const MAX_EVENTS: usize = 100;
@@ -21,8 +23,10 @@ operation! {
     /// Lists the sessions of the cluster with their current state, in pages.
     ///
     /// Each node is asked once, and Kafka not at all. This does not renew the sessions.
-    LIST: GET "/api/consumers" => serve_here(list),
-    access: Admin(Read),
+    ///
+    /// The client port lists your own sessions, and those whose group and topics you may all use.
+    LIST: GET "/api/consumers" => serve_scoped(list),
+    access: AdminOrPrincipals(Read),
     errors: &[&[KafkaTimeout]],
     query: ListQuery,
     openapi: {
@@ -60,12 +64,8 @@ struct ListQuery {
 /// first request.
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-#[schema(
-    value_type = String,
-    min_length = 1,
-    max_length = 64,
-    pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$"
-)]
+#[schema(value_type = String, min_length = 1, max_length = 2000)]
+#[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$")]
 struct ListCursor(ConsumerId);
 
 impl ListCursor {
@@ -96,7 +96,8 @@ choice! {
     /// A diagnosis of sessions.
     ApiCause(Cause) as "CauseFilter" {
         KafkaUnreachable = "kafka_unreachable", KafkaError = "kafka_error", SharedId = "shared_id",
-        CrashLoop = "crash_loop", Joining = "joining", NotPolling = "not_polling", Hanging = "hanging",
+        CrashLoop = "crash_loop", Joining = "joining", Throttled = "throttled",
+        NotPolling = "not_polling", Hanging = "hanging",
         NotCommitting = "not_committing", OpenTransaction = "open_transaction",
         Blocked = "blocked", TooSlow = "too_slow", NoPartitions = "no_partitions",
     }
@@ -145,7 +146,8 @@ impl ListQuery {
         let principal = spec.principal.as_ref().map(|by| by.name.as_str());
         let has_text = |Text(text): &Text<255>| {
             let address = live.and_then(|live| Some(live.client_address?.to_string()));
-            let names = [session.id.as_str(), spec.group_id.as_str(), node].into_iter();
+            let name = session.id.name();
+            let names = [session.id.as_str(), &name, spec.group_id.as_str(), node].into_iter();
             let names = names.chain(spec.topics.iter().map(|topic| topic.as_str()));
             let mut names = names.chain(principal).chain(address.as_deref());
             names.any(|name| name.contains(text))
@@ -158,22 +160,42 @@ impl ListQuery {
     }
 }
 
-async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Result<Reply, Problem> {
+/// What all nodes have reported about their sessions.
+#[derive(Default)]
+struct ClusterSessions {
+    by_node: HashMap<NodeName, HashMap<ConsumerId, LiveSession>>,
+    silent_nodes: Vec<NodeName>,
+    nodes_without_kafka: Vec<NodeName>,
+}
+
+async fn cluster_sessions(request: &RequestContext) -> ClusterSessions {
     let (responses, silent_nodes) = ask_all(request, &SessionsQuery, live_sessions).await;
-    let mut by_node = HashMap::new();
-    let mut nodes_without_kafka = Vec::new();
+    let mut reported = ClusterSessions {
+        silent_nodes,
+        ..ClusterSessions::default()
+    };
     for (node, response) in responses {
-        nodes_without_kafka.extend((!response.reaches_kafka).then(|| node.clone()));
-        by_node.insert(node, HashMap::<_, _>::from_iter(response.sessions));
+        if !response.reaches_kafka {
+            reported.nodes_without_kafka.push(node.clone());
+        }
+        let sessions = HashMap::from_iter(response.sessions);
+        reported.by_node.insert(node, sessions);
     }
-    let group = query.group_id.as_ref().map(|id| &id.0);
-    let sessions = request.state().monitor.registry();
-    let sessions = sessions.list(group, None, usize::MAX);
+    reported
+}
+
+async fn list(
+    request: &RequestContext,
+    scope: &Scope,
+    Query(query): Query<ListQuery>,
+) -> Result<ConsumerList, Problem> {
+    let reported = scope.gather(cluster_sessions(request)).await;
+    let sessions = scope.sessions(query.group_id.as_ref().map(|id| &id.0));
     let cause_of = |live: Option<&LiveSession>| Some(live?.diagnosis.as_ref()?.cause);
     let mut rows = Vec::new();
     let mut causes = BTreeMap::new();
     for session in &sessions {
-        let live = by_node.get(&session.owner.name);
+        let live = reported.by_node.get(&session.owner.name);
         let live = live.and_then(|of_node| of_node.get(&session.id));
         if query.selects(session, live) {
             if let Some(cause) = cause_of(live) {
@@ -204,26 +226,27 @@ async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Resul
         .map(|(session, live)| ListedConsumer::new(session, live.cloned()))
         .collect();
     let last = consumers.last().filter(|_| order == Order::Id);
-    Reply::json(&ConsumerList {
+    Ok(ConsumerList {
         next_cursor: rows.next().and(last).map(|it| it.consumer_id.clone()),
         consumers,
         total,
         causes,
-        silent_nodes,
-        nodes_without_kafka,
+        silent_nodes: reported.silent_nodes.clone(),
+        nodes_without_kafka: reported.nodes_without_kafka.clone(),
     })
 }
 
 operation! {
     /// Returns all that is known about a session of any principal, even after it has ended.
     ///
-    /// This does not renew the session.
-    INSPECT: GET "/api/consumers/{id}" => serve_here(inspect),
-    access: Admin(Read),
+    /// This does not renew the session. On the client port, it must be one that `GET /api/consumers`
+    /// lists or has listed for you.
+    INSPECT: GET "/api/consumers/{id}/details" => serve_scoped(inspect),
+    access: AdminOrPrincipals(Read),
     errors: &[&[ConsumerNotFound, KafkaTimeout]],
     openapi: {
         operation_id = "inspect",
-        params(("id" = inline(ApiConsumerId), Path, description = "The session")),
+        params(("id" = inline(SessionName), Path, description = "The session")),
         responses((status = 200, description = "The session", body = InspectedConsumer)),
     }
 }
@@ -234,8 +257,7 @@ struct AnySession(ConsumerId);
 impl Input for AnySession {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.check_no_query()?;
-        let id = request.path_param("id").parse();
-        Ok(Self(id.map_err(|_| Error::ConsumerNotFound)?))
+        find_named(request).map(Self)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -243,12 +265,16 @@ impl Input for AnySession {
     }
 }
 
-async fn inspect(request: &RequestContext, AnySession(id): AnySession) -> Result<Reply, Problem> {
+async fn inspect(
+    request: &RequestContext,
+    scope: &Scope,
+    AnySession(id): AnySession,
+) -> Result<InspectedConsumer, Problem> {
     let monitor = &request.state().monitor;
-    let session = monitor.registry().lookup(&id).filter(|it| it.is_active());
-    let (events, _) = monitor
-        .events()
-        .select(0, |it| it.consumer_id.as_ref() == Some(&id));
+    let session = monitor.registry().lookup(&id);
+    let session = session.filter(|it| it.is_active() && scope.sees_session(it));
+    let is_of_session = |event: &Event| event.consumer_id.as_ref() == Some(&id);
+    let (events, _) = scope.events(0, MAX_EVENTS, is_of_session).await?;
     if session.is_none() && events.is_empty() {
         return Err(Error::ConsumerNotFound.into());
     }
@@ -262,8 +288,8 @@ async fn inspect(request: &RequestContext, AnySession(id): AnySession) -> Result
         Some(detail) => (Some(detail.live), detail.partitions, detail.requests),
         None => Default::default(),
     };
-    let events = events.iter().rev().take(MAX_EVENTS);
-    Reply::json(&InspectedConsumer {
+    let events = events.iter().rev();
+    Ok(InspectedConsumer {
         consumer: session.map(|session| ListedConsumer::new(&session, live)),
         partitions,
         requests,
@@ -275,30 +301,25 @@ operation! {
     /// Ends a session of any principal, which leaves its group at once.
     ///
     /// Its client then gets 404 `consumer_not_found` with the reason `operator`, and can subscribe
-    /// again.
+    /// again. On the client port, it must be a session that `GET /api/consumers` lists for you.
     END: POST "/api/consumers/{id}/end" => serve_routed(end),
-    access: Admin(Write),
+    access: AdminOrPrincipals(Write),
     effect: Delete,
     audit: Delete,
-    when_busy: Serve,
     response_type: Other,
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
     openapi: {
         operation_id = "endSession",
-        params(("id" = inline(ApiConsumerId), Path, description = "The session")),
+        params(("id" = inline(SessionName), Path, description = "The session")),
         responses((status = 204, description = "The session has ended")),
     }
 }
 
 async fn end(request: &mut RequestContext) -> Result<Reply, Problem> {
     let AnySession(id) = AnySession::parse(request).await?;
+    let session = Scope::of(request)?.session_to_end(id).await?;
     let operator = request.caller().principal().map(|it| it.name.clone());
-    delete(
-        request,
-        SessionToDelete::Any(id),
-        DeleteReason::Operator(operator),
-    )
-    .await
+    delete(request, session, DeleteReason::Operator(operator)).await
 }
 
 #[cfg(test)]
@@ -318,7 +339,7 @@ mod tests {
         assert_eq!(some.group_id.unwrap().0.as_str(), "a b");
         assert_eq!(some.limit.get(), 5);
         assert_eq!(
-            error_fields(parse_query("limit=0&cursor=/&colour=red").map(drop)),
+            error_fields(parse_query("limit=0&cursor=%0A&colour=red").map(drop)),
             ["limit", "cursor", "colour"]
         );
     }

@@ -1,17 +1,22 @@
-//! Serves the console, a web page for operators: `/console`. Its files in `page/` are served as they
-//! are. They are public, because they hold no data: the page asks the admin API.
+//! Serves the console, a web page for operators and teams: `/console`. Its files in `page/` are served
+//! as they are. They are public, because they hold no data: the page asks the API of its port.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
+use sluice_admission::AccessMode;
 use sluice_http::route::Route;
 
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition =
     ApiDefinition::new(&[PortKind::Admin], "operations", &[&PAGE, ROOT, FILE]);
+
+/// The console on the client port, with `http.console`. The document does not list it.
+pub(crate) static TEAM_API: ApiDefinition =
+    ApiDefinition::new(&[PortKind::Client], "operations", &[TEAM_PAGE, FILE]);
 
 /// The page shows names and records from strangers. With this policy, the browser runs only the
 /// page's own files, contacts no other host, and turns no text into markup (Trusted Types).
@@ -51,7 +56,9 @@ const FILES: &[(&str, &str)] = files![
     "sessions.js",
     "streams.js",
     "style.css",
+    "team.js",
     "topics.js",
+    "usage.js",
     "alerts.js"
 ];
 
@@ -69,6 +76,17 @@ operation! {
 
 async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     Ok(reply("text/html", include_str!("page/index.html")))
+}
+
+const TEAM_PAGE: &Route =
+    operation!(GET "/console", Read View, serve_here(team_page), access: Public);
+
+async fn team_page(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    if request.state().access.mode() != AccessMode::Enforce {
+        let detail = "The client port serves the console only with enforced access rules. Use the admin port.";
+        return Err(Problem::new(Code::RouteNotFound, detail));
+    }
+    page(request, NoParameters).await
 }
 
 /// The route that leads from the address of the port to the page. The document does not list it.

@@ -161,10 +161,8 @@ async fn ingest(request: &RequestContext, input: Ingest) -> Result<Reply, Proble
 
 /// Writes the parts of a body, one after another. Returns the number of records.
 async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Result<usize, Problem> {
-    let caller = request.caller();
     let deadline = request.times().work_deadline;
-    let identity = caller.kafka_identity();
-    let principal = caller.sharing_principal();
+    let principal = request.caller().sharing_principal();
     let producers = request.producers(topic)?;
     let Body {
         first_part: mut records,
@@ -185,7 +183,7 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
             is_async: false,
             records,
         };
-        let enqueue = |part, freed| producers.enqueue(part, freed, &identity, principal, deadline);
+        let enqueue = |part, freed| producers.enqueue(part, freed, deadline);
         let enqueued = if tally.written == 0 {
             let mut freed = buffered_bytes.begin_more();
             if rest.bytes_left().is_none() {

@@ -40,7 +40,8 @@ operation! {
     when_busy: Refuse(Poll),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
-        PartitionUnavailable, TooManySessions, SessionFailed, UnsupportedByDevBroker,
+        PartitionUnavailable, TooManySessions, SessionLimitReached,
+        SessionFailed, UnsupportedByDevBroker,
         SchemaRegistryNotConfigured, SchemaRegistryUnavailable, RebalanceInProgress,
         UpgradeInProgress,
     ]],

@@ -143,11 +143,9 @@ async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, P
     let deadline = request.times().work_deadline;
     let topic = input.message.topic.clone();
     let producers = request.producers(&topic)?;
-    let identity = request.caller().kafka_identity();
     let message = input.message;
     let body = input.buffered_bytes;
-    let principal = request.caller().sharing_principal();
-    let delivery = producers.enqueue(message, body, &identity, principal, deadline);
+    let delivery = producers.enqueue(message, body, deadline);
     match delivery.await?.outcomes(deadline).await.first() {
         Some(Ok(written)) => {
             let response = ProduceOneResponse {

@@ -6,7 +6,7 @@ use sluice_actors::{ResponseSummary, ResponseWriter};
 use sluice_formats::{
     MessageFormat, PayloadWriter, write_headers_object, write_integer, write_position, write_string,
 };
-use sluice_kafka::TailWriter;
+use sluice_kafka::{TailBody, TailWriter};
 use sluice_runtime::work;
 use sluice_types::{ReadFilter, RecordRef, SessionSpec, Timestamp};
 
@@ -67,7 +67,7 @@ impl TailWriter for MessagesWriter {
         records: &[RecordRef<'_>],
         payloads: PayloadWriter<'_>,
         max_bytes: u64,
-    ) -> Vec<u8> {
+    ) -> TailBody {
         let mut messages = Vec::new();
         let mut length = 0;
         for record in records.iter().rev() {
@@ -82,7 +82,10 @@ impl TailWriter for MessagesWriter {
             messages.push(message);
         }
         messages.reverse();
-        [b"[".as_slice(), &messages.join(&b','), b"]"].concat()
+        TailBody {
+            bytes: [b"[".as_slice(), &messages.join(&b','), b"]"].concat(),
+            record_count: messages.len(),
+        }
     }
 }
 

@@ -159,10 +159,7 @@ mod tests {
         };
         assert!(!is_shared_session(&commits_nothing, &spec));
         let of_another_principal = SessionSpec {
-            principal: Some(Principal {
-                name: "shop".parse().unwrap(),
-                roles: Vec::new(),
-            }),
+            principal: Some(Principal::named("shop".parse().unwrap())),
             ..spec.clone()
         };
         assert!(is_shared_session(&of_another_principal, &spec));

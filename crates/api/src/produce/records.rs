@@ -175,8 +175,6 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let deadline = request.times().work_deadline;
     let topic = input.records.topic.clone();
     let producers = request.producers(&topic)?;
-    let identity = request.caller().kafka_identity();
-    let principal = request.caller().sharing_principal();
     let mut records = input.records;
     let body = input.buffered_bytes;
     input.new_schemas.register(request, &mut records).await?;
@@ -186,8 +184,7 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     } else {
         None
     };
-    let delivery = producers.enqueue(records, body, &identity, principal, deadline);
-    let delivery = delivery.await?;
+    let delivery = producers.enqueue(records, body, deadline).await?;
     if !input.waits_for_leader {
         delivery.fail_without_leader();
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sluice_admission::usage::RecordCounts;
 use sluice_cluster::operations::AttachedRecords;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
@@ -174,6 +175,24 @@ impl TransactionRecords {
         Ok(transactions
             .prepare(&self.request, body, &identity, principal, deadline)
             .await)
+    }
+
+    /// Counts the `prepared` records in the usage of the caller and of their topics. Call it when a
+    /// transaction has written them.
+    pub(super) fn count_written(
+        &self,
+        node: &Services,
+        call: &Call<'_>,
+        prepared: &PreparedTransaction,
+    ) {
+        for (of_topic, bytes) in self.request.topics.iter().zip(prepared.bytes_by_topic()) {
+            let written = RecordCounts {
+                records: of_topic.records.len() as u64,
+                bytes: *bytes,
+            };
+            node.usage
+                .count_write(call.caller(), &of_topic.topic, written);
+        }
     }
 }
 

@@ -274,10 +274,8 @@ impl OwnerCall for Write {
 
     async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, CallError> {
         let deadline = here.call.deadline();
-        let result = match (
-            self.records.prepare(here.node, here.call).await?,
-            &self.writer,
-        ) {
+        let prepared = self.records.prepare(here.node, here.call).await?;
+        let result = match (prepared.clone(), &self.writer) {
             (Ok(records), Some((writer, sequence))) => {
                 let checksum = self.records.request.checksum();
                 records
@@ -290,6 +288,9 @@ impl OwnerCall for Write {
             }
             (Err(error), _) => Err(error),
         };
+        if let (Ok(prepared), Ok(TransactionOutcome::Written(_))) = (prepared, &result) {
+            self.records.count_written(here.node, here.call, &prepared);
+        }
         transactions(here.node, here.call, &[])?.count(result.as_ref().map_err(Some));
         let outcome = result.map_err(Problem::from)?;
         Ok(respond(&outcome, &self.records, None)?)
@@ -347,7 +348,8 @@ impl OwnerCall for WriteAndCommitInput {
     async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
         let session = here.target.handle();
         let deadline = here.call.deadline();
-        let result = match self.records.prepare(here.node, here.call).await? {
+        let prepared = self.records.prepare(here.node, here.call).await?;
+        let result = match prepared.clone() {
             Ok(records) => {
                 let cursor = self.cursor.clone();
                 let node = here.node.identity.node();
@@ -360,6 +362,9 @@ impl OwnerCall for WriteAndCommitInput {
             }
             Err(error) => Err(error.into()),
         };
+        if let (Ok(prepared), Ok(TransactionOutcome::Written(_))) = (prepared, &result) {
+            self.records.count_written(here.node, here.call, &prepared);
+        }
         if let Err(error) = &result
             && SessionLeft::from_error(error).is_some()
         {

@@ -74,7 +74,7 @@ pub(super) async fn describe_queue(
     let operations = state.operations();
     let push = async {
         spec.push.as_ref()?;
-        let pushers = ask_pushers(request, Some(name), RequestStep::AskNodes).await;
+        let pushers = ask_pushers(request, name).await;
         push_description(name, spec, &pushers, may_read(request, &spec.topics))
     };
     let (push, status) = futures::join!(push, operations.describe(call, (name, known)));

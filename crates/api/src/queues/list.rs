@@ -1,45 +1,83 @@
-//! Lists the queues of the cluster.
+//! Lists the queues of the cluster with their statistics.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use sluice_cluster::queues::{QueueStatuses, StatusQuery};
+use sluice_monitor::{QueueRate, QueueRatesQuery};
+use sluice_push::{PushQuery, PushStatuses};
+use sluice_wire::queues::{InspectedQueue, InspectedQueues};
+use tokio::time::Instant;
+
+use super::description::{may_read, queue_description};
+use super::push::{node_pushers, push_description};
+use crate::admin::ask_all;
+use crate::admin::scope::Scope;
 use crate::prelude::*;
 
 operation! {
-    /// Lists the queues, sorted by name.
+    /// Lists the queues with their statistics, sorted by name.
     ///
-    /// With access control, those are left out that you may not view.
+    /// The figures from Kafka are measured in the background, and each request has them measured
+    /// again. The client port leaves out the queues that you may not view, and its figures can be a
+    /// second older.
     LIST: GET "/api/queues" => serve_here(list),
+    access: AdminOrPrincipals(Read),
     errors: &[KAFKA_ERRORS],
     openapi: {
         operation_id = "listQueues",
-        responses((status = 200, description = "The queues", body = QueueList)),
+        responses((status = 200, description = "The queues", body = InspectedQueues)),
     }
 }
 
-/// A queue in the list of queues.
-#[derive(Serialize, ToSchema)]
-struct ListedQueue {
-    queue: ApiQueueName,
-    #[schema(value_type = Vec<ApiTopicName>)]
-    topics: BTreeSet<TopicName>,
+/// What all nodes have reported about their queues.
+struct QueueReports {
+    statuses: QueueStatuses,
+    rates: BTreeMap<QueueName, QueueRate>,
+    pushers: Vec<(NodeName, Option<PushStatuses>)>,
+    silent_nodes: Vec<NodeName>,
 }
 
-/// The list of queues.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"]}]}))]
-struct QueueList {
-    queues: Vec<ListedQueue>,
+async fn ask_for_reports(request: &RequestContext) -> QueueReports {
+    let state = request.state();
+    let deadline = Instant::now() + RequestStep::AskNodesBriefly.max_time();
+    let own_rates = |state: &AppState, _: &QueueRatesQuery| state.monitor.queue_rates();
+    let (own, (mut statuses, mut silent_nodes), (rates, _), (pushers, _)) = futures::join!(
+        state.queues.ask_this_node(StatusQuery(None), deadline),
+        ask_all(request, &StatusQuery(None), |_, _| QueueStatuses::new()),
+        ask_all(request, &QueueRatesQuery, own_rates),
+        ask_all(request, &PushQuery(None), node_pushers),
+    );
+    let this_node = state.identity.name();
+    match own {
+        Some(own) => statuses.push((this_node, own)),
+        None => silent_nodes.push(this_node),
+    }
+    let pushers = pushers.into_iter().map(|(node, all)| (node, Some(all)));
+    QueueReports {
+        statuses: statuses.into_iter().flat_map(|(_, all)| all).collect(),
+        rates: rates.into_iter().flat_map(|(_, all)| all).collect(),
+        pushers: pushers.collect(),
+        silent_nodes,
+    }
 }
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
-    let caller = request.caller();
-    let deadline = request.times().work_deadline;
-    let queues = request.state().queues.list(caller, deadline).await?;
-    let listed = queues.iter().map(|(name, spec)| ListedQueue {
-        queue: ApiQueueName(name.clone()),
-        topics: spec.topics.clone(),
-    });
-    Reply::json(&QueueList {
-        queues: listed.collect(),
-    })
+    let scope = Scope::under_any_rules(request);
+    let reports = scope.gather(ask_for_reports(request)).await;
+    let mut queues = Vec::new();
+    for (name, spec) in scope.queues(request.times().work_deadline).await? {
+        let status = reports.statuses.get(&name).cloned();
+        let may_read = may_read(request, &spec.topics);
+        let push = push_description(&name, &spec, &reports.pushers, may_read);
+        let rate = reports.rates.get(&name);
+        queues.push(InspectedQueue {
+            description: queue_description(request, &name, &spec, status, push),
+            finished_per_second: rate.map(|rate| rate.finished),
+            failed_per_second: rate.map(|rate| rate.failed),
+        });
+    }
+    Reply::json(&scope.redact(InspectedQueues {
+        queues,
+        silent_nodes: reports.silent_nodes.clone(),
+    }))
 }

@@ -127,6 +127,7 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
 pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],
     routes: &[
+        &list::LIST,
         &description::DESCRIBE,
         &configuration::CONFIGURE,
         &retry::RETRY,
@@ -150,6 +151,12 @@ pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
         &pause::PAUSE,
         &pause::RESUME,
     ],
+    ..API
+};
+
+/// The part that the client port has only with access rules.
+pub(crate) static TEAM_API: ApiDefinition = ApiDefinition {
+    routes: &[&workers::LIST],
     ..API
 };
 
@@ -183,7 +190,7 @@ const INSPECT_ERRORS: &[Code] = &[
     Code::NoQuorum,
 ];
 
-/// The name in the path, for a request that needs only a right for the admin port.
+/// The name in the path, for a request that needs no right for the queue.
 struct AnyQueue(QueueName);
 
 impl Input for AnyQueue {

@@ -213,13 +213,13 @@ pub(super) async fn relay_query(
     state.peers.ask(&node, &relayed.query, deadline).await
 }
 
-/// Asks all nodes about their pusher for this queue, or about all.
-pub(crate) async fn ask_pushers(
+/// Asks all nodes about their pusher for this queue.
+pub(super) async fn ask_pushers(
     request: &RequestContext,
-    queue: Option<&QueueName>,
-    step: RequestStep,
+    queue: &QueueName,
 ) -> Vec<(NodeName, Option<PushStatuses>)> {
     let nodes = request.state().queues.nodes();
-    let query = PushQuery(queue.cloned());
+    let query = PushQuery(Some(queue.clone()));
+    let step = RequestStep::AskNodes;
     request.ask_nodes(&nodes, &query, node_pushers, step).await
 }

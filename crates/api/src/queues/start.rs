@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use sluice_cluster::group_move::partitions_of;
 use sluice_cluster::queues::PutMode;
+use sluice_cluster::reset_offsets::partitions_of;
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_types::{Offsets, PartitionMap, QueueGroup, QueueSpec, QueueStart, StartPoint};

@@ -1,4 +1,4 @@
-//! Records the workers of a queue, and lists them for operators.
+//! Records the workers of a queue, and lists them.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use sluice_monitor::{Worker, WorkerId};
 
 use super::AnyQueue;
 use crate::admin::ask_all;
+use crate::admin::scope::{Scope, serve_scoped};
 use crate::prelude::*;
 
 const MAX_LISTED: usize = 1_000;
@@ -15,10 +16,11 @@ operation! {
     /// Lists the workers that have used a queue in the last 15 minutes, at most 1,000.
     ///
     /// Workers with the same `worker` name, principal and address count as one. The counts are kept in
-    /// the memory of the nodes.
-    LIST: GET "/api/queues/{queue}/workers" => serve_here(list),
-    access: Admin(Read),
-    errors: &[&[KafkaTimeout]],
+    /// the memory of the nodes. On the client port, the list is empty unless you may view the queue. It
+    /// has the workers of other principals only if you may also work on the queue or manage it.
+    LIST: GET "/api/queues/{queue}/workers" => serve_scoped(list),
+    access: AdminOrPrincipals(Read),
+    errors: &[KAFKA_ERRORS],
     openapi: {
         operation_id = "listWorkers",
         params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
@@ -27,11 +29,12 @@ operation! {
 }
 
 /// The recent workers of a queue, sorted by name, principal and address.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"workers": [{"name": "resizer-2", "principal": "shop", "address": "10.0.3.7", "waiting": 2, "last_at": 1704537600000i64, "received": 120}], "silent_nodes": []}))]
 pub struct WorkerList {
     pub workers: Vec<Worker>,
     /// The nodes that did not respond within 250 ms. The list does not include their requests.
+    /// Empty on the client port.
     #[schema(value_type = Vec<String>)]
     pub silent_nodes: Vec<NodeName>,
 }
@@ -49,14 +52,25 @@ pub(super) fn node_workers(state: &AppState, query: &WorkersQuery) -> Vec<Worker
     state.monitor.workers.of(&query.0, state.clock.now())
 }
 
-async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Reply, Problem> {
-    let (responses, silent_nodes) = ask_all(request, &WorkersQuery(name), node_workers).await;
-    let mut workers = BTreeMap::<WorkerId, Worker>::new();
-    for worker in responses.into_iter().flat_map(|(_, workers)| workers) {
-        workers.entry(worker.id.clone()).or_default().add(worker);
+async fn list(
+    request: &RequestContext,
+    scope: &Scope,
+    AnyQueue(name): AnyQueue,
+) -> Result<WorkerList, Problem> {
+    if !scope.sees_queue(&name).await? {
+        return Ok(WorkerList::default());
     }
-    Reply::json(&WorkerList {
-        workers: workers.into_values().take(MAX_LISTED).collect(),
+    let query = WorkersQuery(name.clone());
+    let (responses, silent_nodes) = ask_all(request, &query, node_workers).await;
+    let mut merged = BTreeMap::<WorkerId, Worker>::new();
+    for worker in responses.into_iter().flat_map(|(_, workers)| workers) {
+        merged.entry(worker.id.clone()).or_default().add(worker);
+    }
+    let mut workers = Vec::from_iter(merged.into_values());
+    scope.retain_workers(&name, &mut workers);
+    workers.truncate(MAX_LISTED);
+    Ok(WorkerList {
+        workers,
         silent_nodes,
     })
 }

@@ -295,7 +295,7 @@ impl OwnerCall for SentOffsets {
                 // A success would confirm all offsets. Confluent's proxy reports a `CommitFailedException` with
                 // this number.
                 Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
-                    let detail = "At least one offset was not committed, because it may be from before an operator moved the group or the topic was created again. Poll again, and commit the records that you get then.";
+                    let detail = "At least one offset was not committed, because it may be from before the group's offsets were reset or the topic was created again. Poll again, and commit the records that you get then.";
                     return Err(illegal_state(detail).numbered(REFUSED).into());
                 }
                 Err(error) => return Err(error.into()),

@@ -1,6 +1,6 @@
 //! Creates and deletes consumer instances, and chooses what they read.
 //!
-//! An instance is a session that begins without topics. Its id follows from its group and its name,
+//! An instance is a session that begins without topics. Its id consists of its name and its group,
 //! and its settings are a [`RestInstance`].
 
 use std::collections::BTreeSet;
@@ -16,8 +16,8 @@ use sluice_formats::needs_schema;
 use sluice_kafka::SeekTarget;
 use sluice_runtime::Deadline;
 use sluice_types::{
-    AssignmentMode, IsolationLevel, OffsetReset, PartitionMap, ProtobufJson, RestInstance,
-    RestServer, SessionOptions, SessionSpec, TopicSelector,
+    AssignmentMode, InstanceName, IsolationLevel, OffsetReset, PartitionMap, ProtobufJson,
+    RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
 };
 use uuid::Uuid;
 
@@ -26,7 +26,6 @@ use super::input::{EmbeddedFormat, Lenient, Position, parameter, read};
 use crate::prelude::*;
 use crate::sessions::{NewSession, SessionToDelete, ToSession};
 
-const MAX_NAME_LENGTH: usize = 249;
 pub(super) const MAX_WAIT_MS: u64 = 300_000;
 /// The characters that a segment of a path cannot have (RFC 3986, section 2.3).
 pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -65,7 +64,7 @@ struct CreateBody {
 
 /// The instance that a request creates.
 struct NewInstance {
-    name: String,
+    name: InstanceName,
     base_url: String,
     session: NewSession,
 }
@@ -81,9 +80,8 @@ impl NewInstance {
             .name
             .or(body.id)
             .unwrap_or_else(|| format!("rest-consumer-{uuid}"));
-        check_length(name.chars().count(), MAX_NAME_LENGTH)
-            .map_err(|it| invalid_field("name", it))?;
-        let id = ConsumerId::named(&group, &name);
+        let name: InstanceName = parse_text(&name).map_err(|it| invalid_field("name", it))?;
+        let id = request.own_session(ConsumerId::of_instance(&group, &name));
         let state = request.state();
         let replaces = state.config.rest_proxy.replaces;
         // Adding 1 by mistake loses a record, so Strimzi's name counts first.
@@ -178,7 +176,7 @@ pub(super) async fn create(request: &mut RequestContext) -> Result<Reply, Proble
         _ => problem,
     })?;
     let group = utf8_percent_encode(instance.session.spec.group_id.as_str(), RESERVED);
-    let name = utf8_percent_encode(&instance.name, RESERVED);
+    let name = utf8_percent_encode(instance.name.as_str(), RESERVED);
     let base_uri = format!("{}/consumers/{group}/instances/{name}", instance.base_url);
     request.call_owner(instance.session, Create).await?;
     Reply::json(&json!({"instance_id": instance.name, "base_uri": base_uri}))
@@ -223,9 +221,11 @@ impl OwnerCall for Create {
 /// Returns the id of the session whose instance the path names.
 pub(super) fn path_instance(request: &RequestContext) -> Result<ConsumerId, Problem> {
     let group = parameter::<GroupId>(request, "group").ok().flatten();
-    let named = group.zip(parameter::<String>(request, "instance")?);
-    let (group, name) = named.ok_or(Error::ConsumerNotFound)?;
-    Ok(ConsumerId::named(&group, &name))
+    let name = parameter::<InstanceName>(request, "instance")
+        .ok()
+        .flatten();
+    let (group, name) = group.zip(name).ok_or(Error::ConsumerNotFound)?;
+    Ok(request.own_session(ConsumerId::of_instance(&group, &name)))
 }
 
 /// A running instance. Every call renews it.

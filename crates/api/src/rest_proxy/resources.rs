@@ -14,6 +14,7 @@ use sluice_kafka::client::require_all;
 use super::errors::not_found;
 use super::input::{Lenient, Path, is_listed, parameter, read};
 use super::instances::RESERVED;
+use crate::admin::scope::Scope;
 use crate::prelude::*;
 use crate::topic_admin::topic_admin;
 
@@ -220,6 +221,7 @@ fn group_path(group: &GroupDescription) -> String {
     format!("/consumer-groups/{}", encoded(&group.id))
 }
 
+/// Returns the group of the path, with the members that the caller may see.
 async fn find_group<'a>(
     request: &'a RequestContext,
     path: &Path,
@@ -229,7 +231,20 @@ async fn find_group<'a>(
         .admin()
         .describe_groups(path.group.iter().cloned().collect())
         .await?;
-    Ok((cluster, found.pop().ok_or_else(|| not_found("group"))?))
+    let mut group = found.pop().ok_or_else(|| not_found("group"))?;
+    if let Some(id) = &path.group
+        && request.caller().has_enforced_rules()
+    {
+        let scope = Scope::under_any_rules(request);
+        let registry = request.state().monitor.registry();
+        let sessions = registry.sessions_by_instance_id(id);
+        let visible = group.members.into_iter().filter_map(|member| {
+            let session = member.instance_id.as_ref().and_then(|it| sessions.get(it));
+            scope.member(member, session)
+        });
+        group.members = visible.collect();
+    }
+    Ok((cluster, group))
 }
 
 pub(super) async fn consumers(request: &RequestContext, path: Path) -> Result<Reply, Problem> {

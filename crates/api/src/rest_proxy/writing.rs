@@ -228,13 +228,10 @@ pub(super) async fn send(
     mut buffered: Reservation,
 ) -> Result<Vec<RecordOutcome>, Problem> {
     let producers = request.producers(topic)?;
-    let identity = request.caller().kafka_identity();
     let deadline = request.times().work_deadline;
     if request.state().config.rest_proxy.replaces == RestServer::Karapace {
         // librdkafka's default partitioner, `consistent_random`.
-        let count = producers
-            .partition_count(topic, &identity, deadline)
-            .await?;
+        let count = producers.partition_count(topic, deadline).await?;
         for record in records
             .iter_mut()
             .filter(|record| record.partition.is_none())
@@ -259,9 +256,7 @@ pub(super) async fn send(
         is_async: false,
         records,
     };
-    let principal = request.caller().sharing_principal();
-    let enqueue =
-        |records, freed| producers.enqueue(part_of(records), freed, &identity, principal, deadline);
+    let enqueue = |records, freed| producers.enqueue(part_of(records), freed, deadline);
     let part_records = request.state().config.limits.produce_records;
     if records.len() <= part_records {
         let delivery = enqueue(records, buffered).await?;

@@ -72,8 +72,8 @@ pub(super) struct CommitResponse {
     /// The committed offsets. They can be higher than in the request, because offsets without a
     /// record are skipped.
     offsets: ApiOffsets,
-    /// Partitions that the session has lost, whose topic was deleted, or whose offset is from before an
-    /// operator moved the group. They were not committed.
+    /// Partitions that the session has lost, whose topic was deleted, or whose offset is from before a
+    /// reset of the group's offsets. They were not committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     not_assigned: Option<ApiPartitions>,

@@ -1,11 +1,13 @@
 //! Describes and deletes a session.
 
 use sluice_actors::SnapshotState;
-use sluice_cluster::ownership::{DeleteReason, SessionDescription};
+use sluice_cluster::ownership::{DeleteReason, Error, SessionDescription};
+use sluice_monitor::RecentSession;
 use sluice_types::{AdminRight, Offsets, PartitionMap};
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
+use crate::admin::scope::team_sees;
 use crate::prelude::*;
 
 #[derive(Deserr, ToSchema)]
@@ -118,7 +120,7 @@ impl OwnerCall for Delete {
 
     fn required_rights<'a>(&'a self, to: &'a SessionToDelete) -> RequiredRights<'a> {
         let admin = match to {
-            SessionToDelete::Own(_) => None,
+            SessionToDelete::Own(_) | SessionToDelete::OfTeam(_) => None,
             SessionToDelete::Any(_) => Some(AdminRight::Write),
         };
         RequiredRights {
@@ -128,6 +130,12 @@ impl OwnerCall for Delete {
     }
 
     async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, CallError> {
+        // The session may have changed its topics since the entry node has checked it.
+        if matches!(here.to, SessionToDelete::OfTeam(_))
+            && !team_sees(here.call.caller(), &RecentSession::of(here.target))
+        {
+            return Err(Error::ConsumerNotFound.into());
+        }
         let ownership = &here.node.ownership;
         let deleting =
             ownership.delete_session(here.target.clone(), self.0.clone(), here.call.deadline());
@@ -258,7 +266,7 @@ impl From<SessionDescription> for ApiConsumer {
         Self {
             assignment: now.map(|now| now.assignment.assignment.clone()),
             committed: now.map(|now| now.committed.clone()),
-            consumer_id: ApiConsumerId(view.id.clone()),
+            consumer_id: ApiConsumerId::from(&view.id),
             created_at: view.created_at.as_millis(),
             epoch: now.map_or(view.epoch, |now| now.claim.epoch).get(),
             generation: now.map(|now| now.assignment.generation),

@@ -105,11 +105,13 @@ pub(crate) enum SessionToDelete {
     Own(ConsumerId),
     /// One of any principal, for an operator.
     Any(ConsumerId),
+    /// One of any principal, if the caller sees it on the client port.
+    OfTeam(ConsumerId),
 }
 
 impl SessionToDelete {
     fn id(&self) -> &ConsumerId {
-        let (Self::Own(id) | Self::Any(id)) = self;
+        let (Self::Own(id) | Self::Any(id) | Self::OfTeam(id)) = self;
         id
     }
 }
@@ -129,7 +131,7 @@ impl Recipient for SessionToDelete {
     ) -> Result<Located<Self::Target>, CallError> {
         let routed = match self {
             Self::Own(_) => call.routed.clone(),
-            Self::Any(_) => call.routed.for_operator(),
+            Self::Any(_) | Self::OfTeam(_) => call.routed.for_operator(),
         };
         let finding = node
             .ownership

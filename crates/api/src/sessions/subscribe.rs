@@ -3,7 +3,9 @@
 use sluice_access_rules::{Caller, subscribe_rights};
 use sluice_actors::ResumeFrom;
 use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, OffsetReset, SessionOptions, SessionSpec, TopicSelector};
+use sluice_types::{
+    AssignmentStrategy, ConsumerName, OffsetReset, SessionOptions, SessionSpec, TopicSelector,
+};
 use tracing::Span;
 
 use super::response_writer::NO_PARTITIONS_HINT;
@@ -14,8 +16,8 @@ operation! {
     /// Creates a session, which joins the consumer group.
     ///
     /// If a session with this `consumer_id` exists in the same group, the response is that session. If
-    /// its topics or options differ, it gets the new ones. If it belongs to another group or principal,
-    /// the response is 409 `consumer_exists`.
+    /// its topics or options differ, it gets the new ones. If it belongs to another group, the
+    /// response is 409 `consumer_exists`. With access control, each principal has its own ids.
     ///
     /// The response comes when the group has assigned partitions to the session, or after 10 s with
     /// those assigned so far. Reading starts at the committed offsets, even in an existing session.
@@ -26,7 +28,8 @@ operation! {
     when_busy: Refuse(Subscribe),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
-        NoCommittedOffset, SchemaRegistryNotConfigured, TooManySessions, UnsupportedByDevBroker,
+        NoCommittedOffset, SchemaRegistryNotConfigured, TooManySessions, SessionLimitReached,
+        UnsupportedByDevBroker,
         RebalanceInProgress, PartitionUnavailable, SessionFailed, OutcomeUnknown, UpgradeInProgress,
     ]],
     openapi: {
@@ -149,8 +152,7 @@ impl ClientId {
 }
 
 /// Ids that cannot be used in a path: `subscribe` has its own route, and HTTP clients resolve `.`
-/// and `..`. They are refused only here. As a [`ConsumerId`] they are valid, because an older
-/// registry can have them.
+/// and `..`.
 const RESERVED_IDS: &[&str] = &["subscribe", ".", ".."];
 
 #[derive(Deserr)]
@@ -164,18 +166,13 @@ impl ChosenId {
                 "must not be {text:?}, because a path cannot contain it"
             ));
         }
-        let id: ConsumerId = parse_text(text)?;
+        let name: ConsumerName = parse_text(text)?;
+        let id = ConsumerId::from(name);
         // Otherwise, a client could keep all others from using `POST /consume` for a topic.
         if id.is_shared() {
             let prefix = ConsumerId::SHARED_PREFIX;
             return Err(format!(
                 "must not begin with {prefix:?}, as the ids of the sessions behind POST /consume do"
-            ));
-        }
-        if text.starts_with(ConsumerId::NAMED_PREFIX) {
-            let prefix = ConsumerId::NAMED_PREFIX;
-            return Err(format!(
-                "must not begin with {prefix:?}, as the ids of consumer instances do"
             ));
         }
         Ok(Self(id))
@@ -185,7 +182,7 @@ impl ChosenId {
 /// What the body of a subscribe request asks for.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    /// The id that the client has chosen.
+    /// The id that the client has chosen, without a principal.
     pub(super) id: Option<ConsumerId>,
     pub(super) spec: SessionSpec,
     /// Where reading continues if the session already exists.
@@ -299,8 +296,9 @@ async fn subscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
         state.kafka.has_schema_registry(),
         request.query_errors(),
     )?;
+    let id = subscription.id.unwrap_or_else(ConsumerId::random);
     let session = NewSession {
-        id: subscription.id.unwrap_or_else(ConsumerId::random),
+        id: request.own_session(id),
         spec: subscription.spec,
         resume_from: subscription.resume_from,
     };
@@ -348,7 +346,7 @@ impl OwnerCall for Subscribe {
             .then_some(NO_PARTITIONS_HINT);
         Ok(SubscribeResponse {
             assignment: ApiPartitions(assignment.assignment.clone()),
-            consumer_id: ApiConsumerId(subscribed.consumer_id.clone()),
+            consumer_id: ApiConsumerId::from(&subscribed.consumer_id),
             cursor: subscribed.cursor.clone(),
             generation: assignment.generation,
             group_id: ApiGroupId(subscribed.spec.group_id.clone()),

@@ -1,10 +1,10 @@
-//! Moves a session of any principal to other offsets for an operator, whichever node owns it.
+//! Moves a session of any principal to other offsets for a reset of its group, whichever node owns it.
 
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::RequiredRights;
 use sluice_actors::{Commit, Seek, SessionError};
 use sluice_kafka::Error::OutcomeUnknown;
-use sluice_types::{AdminRight, ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions};
+use sluice_types::{ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions};
 
 use super::{
     Addressed, Call, CallError, Effect, Here, Located, Operations, OwnerCall, Peers, Recipient,
@@ -91,7 +91,6 @@ impl OwnerCall for OperatorSeek {
 
     fn required_rights<'a>(&'a self, _: &'a AnySession) -> RequiredRights<'a> {
         RequiredRights {
-            admin: Some(AdminRight::Write),
             group: Some(&self.group),
             read: self.targets.topics().keys().collect(),
             ..RequiredRights::default()

@@ -34,7 +34,7 @@ pub enum RequestStep {
     AskNodes,
     /// The same for a view that is refreshed all the time, and can do without a node.
     AskNodesBriefly,
-    /// The move of a group asks the other nodes for their lost commits. Without one response, its outcome
+    /// A reset of offsets asks the other nodes for their lost commits. Without one response, its outcome
     /// is unknown.
     FindLateCommits,
     /// `GET /health` asks whether Kafka responds.
@@ -45,6 +45,17 @@ pub enum RequestStep {
     ReadQueueDepth,
     /// A receive request first acknowledges the messages in its field `ack`.
     AckBeforeReceive,
+}
+
+impl RequestStep {
+    pub fn max_time(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::AskNodesBriefly => 250,
+            Self::AskNodes | Self::CheckKafka => 1_000,
+            Self::CheckTopic => 2_000,
+            Self::FindLateCommits | Self::ReadQueueDepth | Self::AckBeforeReceive => 5_000,
+        })
+    }
 }
 
 /// How long a request can take.
@@ -156,15 +167,7 @@ impl RequestTimes {
     /// Returns the deadline for a step of the request that begins now. It is never after
     /// `work_deadline`.
     pub fn step_deadline(&self, step: RequestStep) -> Deadline {
-        let longest = Duration::from_millis(match step {
-            RequestStep::AskNodesBriefly => 250,
-            RequestStep::AskNodes | RequestStep::CheckKafka => 1_000,
-            RequestStep::CheckTopic => 2_000,
-            RequestStep::FindLateCommits
-            | RequestStep::ReadQueueDepth
-            | RequestStep::AckBeforeReceive => 5_000,
-        });
-        Deadline::after(longest).min(self.work_deadline)
+        Deadline::after(step.max_time()).min(self.work_deadline)
     }
 
     /// Returns the limits for creating a session.

@@ -11,7 +11,6 @@ use super::Ownership;
 use super::core::Core;
 use super::handover::{Destinations, move_all};
 use super::host::SessionHost;
-use super::session_rights;
 
 /// How many running sessions move away at a time.
 const MAX_MOVES: usize = 5;
@@ -23,7 +22,7 @@ impl<H: SessionHost> Core<H> {
     pub(super) fn headroom(&self, caller: &Caller) -> Headroom {
         let node = self.identity.node();
         let all = self.registry.owned_count(&node) as u64;
-        let has_limit = session_rights::has_session_limit(self.rules.borrow().as_deref(), caller);
+        let has_limit = self.has_session_limit(caller);
         let own = caller
             .sharing_principal()
             .filter(|_| !has_limit)

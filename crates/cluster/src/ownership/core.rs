@@ -183,6 +183,11 @@ impl<H: SessionHost> Core<H> {
         session_rights::is_denied(self.rules.borrow().as_deref(), session)
     }
 
+    /// Returns whether the roles of the caller limit its sessions.
+    pub(super) fn has_session_limit(&self, caller: &Caller) -> bool {
+        session_rights::has_session_limit(self.rules.borrow().as_deref(), caller)
+    }
+
     /// Returns the most sessions that the caller can have in the whole cluster.
     pub(super) fn session_limit(&self, caller: &Caller) -> Option<u32> {
         let count = |name: &_| self.registry.active_count(name);

@@ -15,10 +15,16 @@ pub enum Error {
     /// The access rules do not allow the request.
     #[error(transparent)]
     AccessDenied(#[from] AccessDenied),
-    /// The principal has as many sessions as it can have in the whole cluster.
+    /// The principal has as many sessions in the whole cluster as its roles allow.
     #[error("{principal} already has {limit} sessions")]
     SessionLimitReached {
         /// The principal that has reached the limit.
+        principal: PrincipalName,
+        limit: u32,
+    },
+    /// A principal without a limit in its roles has its share of the cluster's room for sessions.
+    #[error("{principal} already has its share of {limit} sessions")]
+    SessionShareUsed {
         principal: PrincipalName,
         limit: u32,
     },

@@ -41,7 +41,7 @@ mod topic_selection;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access_rules::Rules;
+use sluice_access_rules::{Caller, Rules};
 use sluice_actors::{
     Assignment, GroupMembershipOperation, ResumeFrom, SessionEnd, SessionError, SessionSnapshot,
 };
@@ -294,6 +294,29 @@ impl<H: SessionHost> Ownership<H> {
     pub fn creation_stamp_of(&self, id: &ConsumerId) -> Option<CreationStamp> {
         let session = self.core.registry.lookup(id)?;
         Some(session.creation_stamp)
+    }
+
+    /// Returns the full id of the session that a client means by an id without a principal.
+    ///
+    /// Under enforced rules, that is the id with the caller's principal, and otherwise the id
+    /// itself. A session that was created before the mode of the rules changed keeps its id. Only
+    /// that case depends on the local copy of the registry.
+    pub fn full_id(&self, id: ConsumerId, caller: &Caller) -> ConsumerId {
+        let Some(principal) = caller.principal() else {
+            return id;
+        };
+        let active = |id: &ConsumerId| self.core.registry.lookup(id).filter(|it| it.is_active());
+        let qualified = id.with_principal(&principal.name);
+        if active(&qualified).is_some() {
+            return qualified;
+        }
+        if !caller.has_enforced_rules() {
+            return id;
+        }
+        match active(&id) {
+            Some(earlier) if caller.can_see(&id, &earlier.spec) => id,
+            _ => qualified,
+        }
     }
 
     /// Returns the settings of a consumer instance of the REST Proxy's API, from the local copy of

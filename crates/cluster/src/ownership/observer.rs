@@ -17,7 +17,7 @@ pub enum SessionChange<'a> {
     Opened,
     /// Its actor has ended unexpectedly. It will be opened again.
     Stopped(&'a EndReason),
-    /// An operator has moved it to these offsets. Without access control, the operator has no name.
+    /// An operator has reset it to these offsets. Without access control, the operator has no name.
     Sought(Option<&'a PrincipalName>, &'a Offsets),
     /// It no longer exists for its client.
     Ended(&'a DeleteReason),

@@ -219,7 +219,6 @@ fn can_change_in_place(session: &Session, new: &SessionSpec) -> bool {
         .filter
         .required
         .clone_from(&old.options.filter.required);
-    options.filter.claims.clone_from(&old.options.filter.claims);
     with_old_topics == *old
         && new.kafka_user == old.kafka_user
         && session.mode == AssignmentMode::Subscribed

@@ -117,8 +117,7 @@ fn missing_rights(rules: &Rules, session: &Session) -> Vec<Right> {
     let Some(principal) = session.spec.owning_principal(&session.id) else {
         return Vec::new();
     };
-    let claims = session.spec.options.filter.claims.clone();
-    let identity = rules.identify_with_claims(principal.clone(), claims);
+    let identity = rules.identify(principal.clone());
     identity
         .rights()
         .missing(&needed_rights(&session.spec, &session.mode))
@@ -174,6 +173,7 @@ mod tests {
         session.spec.principal = Some(Principal {
             name: principal.parse().unwrap(),
             roles: roles.iter().map(|role| role.parse().unwrap()).collect(),
+            claims: Default::default(),
         });
         Arc::new(session)
     }

@@ -265,7 +265,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             filter.required.clone_from(&stored.required);
             spec.topics.clone_from(&session.spec.topics);
         }
-        // A selector selects with the stored roles, so new ones must be stored.
+        // A selector selects with the stored roles and claims, so new ones must be stored.
         let has_same_roles =
             spec.options.selector.is_none() || spec.principal == session.spec.principal;
         caller.check_session(&session.id, &session.spec, &session.mode)
@@ -428,12 +428,14 @@ impl<H: SessionHost> SubscribeCall<H> {
     /// Returns the error for a principal that has as many sessions as it can have.
     fn session_limit_reached(&self, limit: Option<u32>) -> Error {
         let principal = self.spec.principal.as_ref();
-        match principal.zip(limit) {
-            Some((principal, limit)) => Error::SessionLimitReached {
-                principal: principal.name.clone(),
-                limit,
-            },
-            None => Error::OwnerUnavailable,
+        let Some((principal, limit)) = principal.zip(limit) else {
+            return Error::OwnerUnavailable;
+        };
+        let principal = principal.name.clone();
+        if self.core.has_session_limit(self.request.caller()) {
+            Error::SessionLimitReached { principal, limit }
+        } else {
+            Error::SessionShareUsed { principal, limit }
         }
     }
 

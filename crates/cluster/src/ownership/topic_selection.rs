@@ -217,12 +217,6 @@ fn with_filter(mut spec: SessionSpec, caller: &Caller) -> Result<SessionSpec, Se
     if bytes > limit {
         return Err(SessionError::FiltersTooLarge { bytes, limit });
     }
-    if spec.options.selector.is_some()
-        && let Some(identity) = caller.identity()
-    {
-        // The filters of later topics are filled in without the client's token.
-        spec.options.filter.claims = identity.claims().clone();
-    }
     Ok(spec)
 }
 
@@ -356,7 +350,7 @@ fn caller_of(core: &Core<LocalHost>, spec: &SessionSpec) -> Caller {
     let Some((rules, principal)) = rules.zip(spec.principal.clone()) else {
         return Caller::UNRESTRICTED;
     };
-    let identity = rules.identify_with_claims(principal, spec.options.filter.claims.clone());
+    let identity = rules.identify(principal);
     // Rights do not depend on the kind of credential.
     Caller::restricted(identity, CredentialKind::ApiKey, rules.mode())
 }

@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::definition::RunningDeletions;
 use super::owning::{Owned, QueueGauges};
 use super::preparation::Preparations;
+use super::rights::ViewCheck;
 use super::{Error, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
 use crate::operations::{AckOnDelivery, CallError, Located};
@@ -59,6 +60,8 @@ pub(super) struct Inner {
     pub deletions: Mutex<RunningDeletions>,
     /// When Kafka has last confirmed that a user may work on a queue with this revision.
     pub authorized: Mutex<HashMap<(KafkaUserName, QueueName, QueueRevision), Instant>>,
+    /// What Kafka has last said about whether a user may view a queue with this revision.
+    pub view_checks: Mutex<HashMap<(KafkaUserName, QueueName, QueueRevision), ViewCheck>>,
 }
 
 /// The configuration and the revision of a queue, as the registry has them.
@@ -111,6 +114,7 @@ impl ClusterQueues {
             preparations: Preparations::default(),
             deletions: Mutex::default(),
             authorized: Mutex::default(),
+            view_checks: Mutex::default(),
         })))
     }
 

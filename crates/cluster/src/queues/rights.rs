@@ -17,6 +17,21 @@ use super::{ClusterQueues, Error, KnownQueue};
 
 /// How long Kafka is not asked again whether a user may work on a queue.
 const ACL_TTL: Duration = Duration::from_secs(5);
+/// The same for whether it may view one. A console asks that about all queues every few seconds.
+const VIEW_ACL_TTL: Duration = Duration::from_secs(30);
+
+/// Kafka's decision on whether a user may view a queue.
+#[derive(Clone, Copy)]
+pub(super) struct ViewCheck {
+    is_allowed: bool,
+    at: Instant,
+}
+
+impl ViewCheck {
+    fn is_current(&self) -> bool {
+        self.at.elapsed() < VIEW_ACL_TTL
+    }
+}
 
 /// What a request does with a queue. Each has its own key in a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,17 +102,48 @@ impl ClusterQueues {
         let _ = self.0.registry.catch_up().await;
         let mut visible = Vec::new();
         for (name, spec) in self.0.registry.queues() {
-            if caller.has_rights(&QueueAccess::View.rights(&name, [])) {
-                let admin = self.admin_for(caller, deadline);
-                if refusal(admin.as_ref(), &name, &spec, AclOperation::Describe)
-                    .await?
-                    .is_none()
-                {
-                    visible.push((name, spec));
-                }
+            if self.may_view(&name, caller, deadline).await? {
+                visible.push((name, spec));
             }
         }
         Ok(visible)
+    }
+
+    /// Returns whether the access rules and Kafka let the caller view a queue. If the caller has a
+    /// Kafka user, the queue must exist, because Kafka decides by its topics.
+    ///
+    /// # Errors
+    /// If Kafka cannot check the ACLs of the caller's Kafka user.
+    pub async fn may_view(
+        &self,
+        name: &QueueName,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<bool, Error> {
+        if !caller.has_rights(&QueueAccess::View.rights(name, [])) {
+            return Ok(false);
+        }
+        let Some(user) = caller.kafka_user() else {
+            return Ok(true);
+        };
+        let Some(known) = self.lookup(name) else {
+            return Ok(false);
+        };
+        let key = (user.clone(), name.clone(), known.revision);
+        let earlier = self.0.view_checks.lock().get(&key).copied();
+        if let Some(check) = earlier.filter(ViewCheck::is_current) {
+            return Ok(check.is_allowed);
+        }
+        let admin = self.admin_for(caller, deadline);
+        let refused = refusal(admin.as_ref(), name, &known.spec, AclOperation::Describe).await?;
+        let check = ViewCheck {
+            is_allowed: refused.is_none(),
+            at: Instant::now(),
+        };
+        let mut checks = self.0.view_checks.lock();
+        checks.retain(|_, check| check.is_current());
+        checks.insert(key, check);
+        Ok(check.is_allowed)
     }
 
     /// Returns `None` if the caller has no Kafka user.

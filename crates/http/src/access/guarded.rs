@@ -1,8 +1,10 @@
 //! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
 use sluice_access_rules::{Caller, RequiredRights};
+use sluice_admission::usage::RecordCounts;
 use sluice_kafka::admin::Admin;
-use sluice_kafka::{Producers, TopicTail};
+use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, TopicTail};
+use sluice_runtime::{Deadline, Reservation};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, ReadFilter, TopicName};
 
@@ -14,15 +16,74 @@ use crate::state::AppState;
 /// anyway, but the error names the topic, which can be in the body.
 const MAX_REFUSED_BYTES: usize = 16 * 1024;
 
+/// The producers of the node, for the writes of one request. All of them count in the usage of its
+/// caller and of their topic.
+pub struct RequestProducers<'a> {
+    request: &'a RequestContext,
+    producers: &'a Producers,
+}
+
+impl RequestProducers<'_> {
+    /// Returns the size of the largest record, in bytes.
+    pub fn max_record_bytes(&self) -> usize {
+        self.producers.max_record_bytes()
+    }
+
+    /// Returns the number of partitions of a topic, as the caller's producers know it.
+    ///
+    /// # Errors
+    /// Those of [`Producers::partition_count`].
+    pub async fn partition_count(
+        &self,
+        topic: &TopicName,
+        deadline: Deadline,
+    ) -> Result<i32, Error> {
+        let identity = self.request.caller().kafka_identity();
+        let asking = self.producers.partition_count(topic, &identity, deadline);
+        asking.await
+    }
+
+    /// Puts records into the queue of the caller's producer, like [`Producers::enqueue`].
+    ///
+    /// # Errors
+    /// Those of [`Producers::enqueue`].
+    pub async fn enqueue(
+        &self,
+        records: ProduceRequest,
+        body: Reservation,
+        deadline: Deadline,
+    ) -> Result<Delivery, Error> {
+        let caller = self.request.caller();
+        let identity = caller.kafka_identity();
+        let principal = caller.sharing_principal();
+        let topic = records.topic.clone();
+        let delivery = self
+            .producers
+            .enqueue(records, body, &identity, principal, deadline)
+            .await?;
+        // Not after the acknowledgement, for which a client that has left does not wait.
+        let written = RecordCounts {
+            records: delivery.queued_records as u64,
+            bytes: delivery.queued_bytes as u64,
+        };
+        let usage = &self.request.state().usage;
+        usage.count_write(caller, &topic, written);
+        Ok(delivery)
+    }
+}
+
 impl RequestContext {
     /// Returns the producers, to write to this topic.
     ///
     /// # Errors
     /// If the caller may not write to it. Such a request was refused before its handler was called,
     /// unless [`required_rights`](crate::routing::Input::required_rights) leaves out the topic.
-    pub fn producers(&self, topic: &TopicName) -> Result<&Producers, Problem> {
+    pub fn producers(&self, topic: &TopicName) -> Result<RequestProducers<'_>, Problem> {
         let allowed = self.state().guarded.producers(self.caller(), topic);
-        allowed.ok_or_else(topic_left_out)
+        Ok(RequestProducers {
+            request: self,
+            producers: allowed.ok_or_else(topic_left_out)?,
+        })
     }
 
     /// Returns whether Sluice keeps data of its own in this group. No client can see or use it.

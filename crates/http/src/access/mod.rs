@@ -13,7 +13,7 @@ pub(crate) mod admin_token;
 pub(crate) mod browser_rules;
 mod credential;
 mod ending;
-mod guarded;
+pub(crate) mod guarded;
 mod signature;
 
 pub(crate) use credential::{HttpCredentials, challenge};

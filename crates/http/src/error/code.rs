@@ -206,8 +206,12 @@ codes! {
             cause: "No more queues can be created. A cluster can have 1,000.",
             action: "Delete unused queues.",
         }
+        SessionLimitReached = "session_limit_reached", 429, "The principal has all its sessions", Client, No, retry_after 5 {
+            cause: "The `principal` has as many sessions as its role allows.",
+            action: "Delete unused sessions, or raise the limit of the [role](../operate/roles.md#limits).",
+        }
         RateLimited = "rate_limited", 429, "Too many requests", Client, No, retry_after 1 {
-            cause: "The `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster.",
+            cause: "The `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/roles.md#limits).",
             action: "Slow down, or raise the limit of the [role](../operate/roles.md).",
         }
     }
@@ -218,8 +222,8 @@ codes! {
             action: "Subscribe again. Reading resumes at the committed offsets.",
         }
         ConsumerExists = "consumer_exists", 409, "The consumer id is taken", Client, Refused {
-            cause: "A session with this `consumer_id` belongs to another group or principal.",
-            action: "Delete that session if it is yours, or choose another id.",
+            cause: "A session with this `consumer_id` belongs to another group.",
+            action: "Delete that session, or choose another id.",
         }
         Superseded = "superseded", 409, "A newer request took over", Client, No {
             cause: "A newer poll or subscribe of the same session replaced this poll. No record is lost.",
@@ -228,7 +232,7 @@ codes! {
         }
         // Not `Refused`: the session may have lost its partitions since an earlier attempt.
         PartitionNotAssigned = "partition_not_assigned", 409, "Partition not assigned", Client, No {
-            cause: "The session does not hold the `partitions` of a seek or commit, or the offsets may be from before an operator moved the group or the topic was created again. Nothing changed.",
+            cause: "The session does not hold the `partitions` of a seek or commit, or the offsets may be from before the group's offsets were reset or the topic was created again. Nothing changed.",
             action: "For a commit, ignore this: the group continues at the last committed offset. For a seek, check the assignment.",
         }
         OffsetOutOfRange = "offset_out_of_range", 409, "Offset out of range", Client, Refused {
@@ -355,12 +359,12 @@ codes! {
 
     "The consumer group" {
         GroupNotFound = "group_not_found", 404, "No such group", Client, Refused {
-            cause: "The group to move, or the one in a queue's `start`, does not exist or has not read the topic.",
-            action: "Correct the name. To move a new group, set `create`.",
+            cause: "The group that is to be deleted or whose offsets are to be reset, or the one in a queue's `start`, does not exist or has not read the topic.",
+            action: "Correct the name. To give a new group its offsets, set `create`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
-            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group, or a queue from taking it over or handing it over. The commits of a consumer can prevent a handover too.",
-            action: "Use a separate group. Before a move, stop the members that `detail` names, or deal with the messages that it names.",
+            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent the group's deletion or a reset of its offsets, or keep a queue from taking the group over or handing it over. The commits of a consumer can prevent a handover too.",
+            action: "Use a separate group. Before a reset or a handover, stop the members that `detail` names, or deal with the messages that it names.",
         }
         InconsistentGroupProtocol = "inconsistent_group_protocol", 409, "The group uses another protocol", Client, Refused {
             cause: "The group's members use another assignment strategy, or the group is a queue, a streams group, or a KIP-848 group before Kafka 4.0.",

@@ -51,6 +51,16 @@ impl Problem {
         self
     }
 
+    /// Adds whose rate limit was reached, and when to try again.
+    pub(crate) fn with_rate_limit(mut self, limited: &RateLimited) -> Self {
+        // The header has whole seconds. The request would be refused again if it came too early.
+        let partial_second = u64::from(limited.wait.subsec_nanos() > 0);
+        let seconds = limited.wait.as_secs().saturating_add(partial_second).max(1);
+        self.retry_after = Some(Duration::from_secs(seconds));
+        self.with("principal", limited.principal.as_str())
+            .with("limit", limited.rate.per_second())
+    }
+
     /// Creates the error for a fault in Sluice. The cause goes only to the log.
     pub fn internal(cause: impl Into<String>) -> Self {
         Self::new(
@@ -106,7 +116,11 @@ impl From<Limit> for Problem {
                 Code::TooManyUnacknowledged,
                 "acknowledge what was received, or raise the limit",
             ),
-            Limit::SessionsPerNode | Limit::Sessions => {
+            Limit::Sessions => (
+                Code::SessionLimitReached,
+                "delete unused sessions, or have the limit raised",
+            ),
+            Limit::SessionsPerNode | Limit::SessionShare => {
                 (Code::TooManySessions, "delete unused sessions")
             }
             Limit::StreamsPerNode | Limit::StreamTopics => {
@@ -130,13 +144,16 @@ impl From<ownership::Error> for Problem {
             Error::SessionLimitReached { principal, limit } => Self::from(Limit::Sessions)
                 .with("principal", principal.as_str())
                 .with("limit", limit),
+            Error::SessionShareUsed { principal, limit } => Self::from(Limit::SessionShare)
+                .with("principal", principal.as_str())
+                .with("limit", limit),
             Error::ConsumerNotFound => Self::new(
                 Code::ConsumerNotFound,
                 "There is no consumer with this id: it was never created, was deleted or has expired. Subscribe again.",
             ),
             Error::ConsumerExists => Self::new(
                 Code::ConsumerExists,
-                "This consumer_id is taken by a consumer of another group or principal: choose another id, or delete that consumer first if it is yours.",
+                "This consumer_id is taken by a consumer of another group: choose another id, or delete that consumer first.",
             ),
             // Where a request can be forwarded, that happens instead of this error.
             Error::OwnerUnavailable | Error::Misdirected { .. } => Self::new(
@@ -260,7 +277,7 @@ impl From<sluice_kafka::Error> for Problem {
             .with("limit", limit),
             Error::NotAssigned(partitions) => Self::new(
                 Code::PartitionNotAssigned,
-                "The session does not hold these partitions, or the offsets may be from before an operator moved its group or the topic was created again; GET its position to see where it is.",
+                "The session does not hold these partitions, or the offsets may be from before its group's offsets were reset or the topic was created again; GET its position to see where it is.",
             )
             .with("partitions", partitions_json(&partitions)),
             Error::GroupHasMembers => Self::new(
@@ -502,14 +519,7 @@ impl From<AccessDenied> for Problem {
 
 impl From<RateLimited> for Problem {
     fn from(limited: RateLimited) -> Self {
-        // The header has whole seconds. The request would be refused again if it came too early.
-        let partial_second = u64::from(limited.wait.subsec_nanos() > 0);
-        let seconds = limited.wait.as_secs().saturating_add(partial_second).max(1);
-        let mut problem = Self::from(limited.limit)
-            .with("principal", limited.principal.as_str())
-            .with("limit", limited.rate.per_second());
-        problem.retry_after = Some(Duration::from_secs(seconds));
-        problem
+        Self::from(limited.limit).with_rate_limit(&limited)
     }
 }
 

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{FutureExt, StreamExt};
+use sluice_access_rules::Caller;
 use sluice_admission::audit::{Counts, Operation};
+use sluice_admission::usage::RecordCounts;
 use sluice_runtime::{Count, Reservation};
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;
@@ -34,6 +36,7 @@ pub(super) const CLOSED: &str = "closed";
 /// A guard that counts a stream while it is open, and records its end.
 pub(super) struct OpenStream {
     state: Arc<AppState>,
+    caller: Caller,
     _permit: Reservation<Count>,
     /// For the audit log, if there is one.
     operation: Option<Box<Operation>>,
@@ -46,6 +49,7 @@ pub(super) struct OpenStream {
 impl OpenStream {
     pub(super) fn new(
         state: Arc<AppState>,
+        caller: Caller,
         permit: Reservation<Count>,
         operation: Option<Box<Operation>>,
         listed: ListedStream,
@@ -53,6 +57,7 @@ impl OpenStream {
         Self {
             listed: state.streams.list.add(listed),
             state,
+            caller,
             _permit: permit,
             operation,
             span: Span::current(),
@@ -65,6 +70,13 @@ impl OpenStream {
         self.listed.records.fetch_add(events.records, Relaxed);
         self.bytes += events.size() as u64;
         self.state.streams.metrics.records.inc_by(events.records);
+        if events.records > 0 {
+            let read = RecordCounts {
+                records: events.records,
+                bytes: events.size() as u64,
+            };
+            self.state.usage.count_read(&self.caller, read);
+        }
     }
 }
 

@@ -243,13 +243,14 @@ where
         }
     };
     let listed = ListedStream::new(&request, &input.required_rights().read);
+    let caller = request.caller().clone();
     let opening = pin!(open(request, input));
     let source = timeout_at(deadline, opening).await.map_err(|_| timeout)??;
     let reply = Reply::new(framing.content_type(), "");
     if is_head {
         return Ok(reply);
     }
-    let stream = OpenStream::new(state, permit, operation, listed);
+    let stream = OpenStream::new(state, caller, permit, operation, listed);
     let source = source.boxed_local();
     let end = end.boxed_local();
     Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))

@@ -115,7 +115,7 @@ impl RecordStream {
             session: None,
             target: None,
             selection: None,
-            moves: None,
+            resets: None,
             push: None,
         };
         let counts = Counts {

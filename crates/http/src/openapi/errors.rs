@@ -47,7 +47,8 @@ pub(super) fn error_responses(
         | RouteAccess::OwnIdentity
         | RouteAccess::PrincipalsOrTicket
         | RouteAccess::PrincipalsOrSignature
-        | RouteAccess::Admin(_) => ACCESS_ERRORS,
+        | RouteAccess::Admin(_)
+        | RouteAccess::AdminOrPrincipals(_) => ACCESS_ERRORS,
     };
     for code in COMMON_ERRORS
         .iter()

@@ -30,7 +30,7 @@ use sluice_access_rules::{Caller, RequiredRights};
 pub use sluice_cluster::operations::Work;
 use sluice_cluster::operations::{Call, CallError, RequestTimes};
 use sluice_monitor::{Activity, Flow};
-use sluice_types::{ConsumerId, Limit, TopicName};
+use sluice_types::{ConsumerId, GroupId, Limit, TopicName};
 use tokio::time::{Instant, sleep};
 
 use self::turns::Decision;
@@ -60,7 +60,8 @@ const MAX_DELAY: Duration = Duration::from_millis(500);
 /// The passage of a client's request, or of another node's call, through a busy node.
 pub(crate) struct Gate {
     when_busy: WhenBusy,
-    /// Whether the request has a permit on its port, or the limit that leaves none.
+    /// Whether the request has a permit on its port, or the limit that leaves none. That can also be
+    /// the rate limit of its principal.
     pub permit: Result<(), Limit>,
     has_had_turn: bool,
     /// Set while it counts in the window of its flow.
@@ -163,6 +164,9 @@ impl Gate {
         if let Err(limit) = self.permit
             && self.when_busy != WhenBusy::Acknowledge
         {
+            if limit == Limit::Requests {
+                applicant.note_throttling();
+            }
             return applicant.refuse(limit);
         }
         if !matches!(self.when_busy, WhenBusy::Refuse(_)) {
@@ -290,6 +294,29 @@ impl Applicant<'_> {
             Work::New => Err(limit.into()),
             Work::Continued => Ok(Some(limit)),
         }
+    }
+
+    /// Tells the monitor which group or queue gets no records because of a rate limit.
+    fn note_throttling(&self) {
+        let Some(principal) = self.caller.principal() else {
+            return;
+        };
+        // Otherwise, anybody could raise the alert for the queue of another team.
+        if !self.caller.has_rights(self.required) {
+            return;
+        }
+        let named = self.required.group.cloned();
+        if let Some(group) = named.or_else(|| self.group_of_own_session()) {
+            let throttling = &self.state.monitor.throttling;
+            throttling.note(&principal.name, group, self.state.clock.now());
+        }
+    }
+
+    fn group_of_own_session(&self) -> Option<GroupId> {
+        let session = self.state.monitor.registry().lookup(self.session?)?;
+        let owner = session.spec.principal.as_ref().map(|it| &it.name);
+        let is_own = self.caller.is_principal(owner);
+        is_own.then(|| session.spec.group_id.clone())
     }
 
     fn flow(&self, activity: Activity) -> Flow {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{
     AckOnDelivery, Addressed, Attempt, Call, CodedError, Links, OwnerCall, PeerCall, PeerError,
     PeerResponse, Peers, Recipient,
@@ -45,16 +45,6 @@ pub struct PeerClient {
     silent_since: Arc<Mutex<HashMap<NodeId, Instant>>>,
     links: Arc<Links>,
     metrics: ForwardMetrics,
-}
-
-/// A request to a node for the fingerprint of its access rules.
-#[derive(Serialize, Deserialize)]
-pub struct AccessRulesQuery;
-
-impl PeerCall for AccessRulesQuery {
-    const NAME: &'static str = "access-rules";
-
-    type Response = String;
 }
 
 /// The delivery acknowledgement of another node's response, with the memory of that response.

@@ -22,7 +22,7 @@ pub(crate) mod socket;
 #[cfg(test)]
 mod tests;
 
-pub use client::{AccessRulesQuery, PeerClient};
+pub use client::PeerClient;
 pub(crate) use kinds::OpenCalls;
 pub use metrics::ForwardMetrics;
 pub use raft::RaftTransport;

@@ -178,6 +178,7 @@ impl Reply {
     pub fn from_tail_records(listing: TailRecords) -> Self {
         let reply = Self {
             ack: Some(ReplyAck::NoAck(listing.held)),
+            record_count: Some(listing.record_count as u64),
             ..Self::new(JSON, listing.body)
         };
         if listing.is_partial {

@@ -1,6 +1,7 @@
 //! Gives parsers and handlers access to one request: its raw input, its time limits, and where it
 //! was sent already.
 
+use std::cell::OnceCell;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +17,7 @@ use sluice_cluster::operations::{AttachedRecords, Call, CallError, RequestTimes,
 use sluice_cluster::ownership::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::Reservation;
-use sluice_types::{ConsumerId, Limit, TopicName};
+use sluice_types::{ConsumerId, ConsumerName, Limit, TopicName};
 use sluice_wire::fields::NoFields;
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
@@ -65,8 +66,7 @@ pub struct RequestContext {
     /// The memory of the body, which stands for that of the parsed input.
     body_memory: BodyReservation,
     attached_records: Option<AttachedRecords>,
-    /// The session, if its id is not in the path.
-    consumer_id: Option<ConsumerId>,
+    consumer_id: OnceCell<ConsumerId>,
     pub(crate) gate: Gate,
 }
 
@@ -96,7 +96,7 @@ impl RequestContext {
             details: RequestDetails::default(),
             body_memory: BodyReservation::default(),
             attached_records: None,
-            consumer_id: None,
+            consumer_id: OnceCell::new(),
             gate: Gate::new(route.when_busy),
         }
     }
@@ -184,23 +184,31 @@ impl RequestContext {
         &mut self.routed
     }
 
-    /// Returns the id of the session in the path.
+    /// Returns the full id of the caller's session that the path names.
     ///
     /// # Errors
     /// 404 if the id is not valid, because no session can have it. The same for the id of a shared
     /// session: a client must not change what the other callers of `POST /consume` read.
     pub fn path_consumer_id(&self) -> Result<ConsumerId, Problem> {
-        let id = self.path_param("id").parse::<ConsumerId>().ok();
-        let id = id.filter(|id| !id.is_shared());
+        let name = self.path_param("id").parse::<ConsumerName>().ok();
+        let id = name.map(ConsumerId::from).filter(|id| !id.is_shared());
         let id = id.ok_or(ownership::Error::ConsumerNotFound)?;
-        Span::current().record("consumer_id", id.as_str());
-        Ok(id)
+        Ok(self.own_session(id))
     }
 
-    /// Sets the session of a request that does not have it in its path.
-    pub(crate) fn set_consumer_id(&mut self, id: ConsumerId) {
-        Span::current().record("consumer_id", id.as_str());
-        self.consumer_id = Some(id);
+    /// Returns the full id of the caller's session that has this id without a principal, and notes
+    /// it as the session of the request.
+    pub fn own_session(&self, id: ConsumerId) -> ConsumerId {
+        let id = self.state.ownership.full_id(id, self.caller());
+        self.set_consumer_id(&id);
+        id
+    }
+
+    /// Notes the session of the request, for logs and limits. A request has only one.
+    pub fn set_consumer_id(&self, id: &ConsumerId) {
+        if self.consumer_id.set(id.clone()).is_ok() {
+            Span::current().record("consumer_id", id.as_str());
+        }
     }
 
     /// Returns the URL by which the client has reached its entry node, such as
@@ -214,10 +222,9 @@ impl RequestContext {
         )
     }
 
-    /// Returns the id of the request's session, if it is known.
+    /// Returns the full id of the request's session, if it is known.
     pub fn consumer_id(&self) -> Option<ConsumerId> {
-        let id = self.consumer_id.clone();
-        id.or_else(|| self.path_param("id").parse().ok())
+        self.consumer_id.get().cloned()
     }
 
     /// Returns the topic in the path.

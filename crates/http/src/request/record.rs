@@ -1,5 +1,5 @@
-//! Records the requests of clients when they end: in the audit log, in the access log, and in the
-//! metrics of access control.
+//! Records the requests of clients when they end: in the audit log, in the access log, in the
+//! metrics of access control, and in the usage of their principals.
 
 use std::cell::{OnceCell, RefCell};
 use std::mem;
@@ -14,6 +14,7 @@ use sluice_admission::DecisionMetrics;
 use sluice_admission::audit::{
     AuditedAction, AuditedOutcome, AuditedRequest, Counts, Operation, RequestedTopics,
 };
+use sluice_admission::usage::{RecordCounts, Refusal};
 use sluice_config::HttpSettings;
 use sluice_runtime::telemetry::RecentLines;
 use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
@@ -62,7 +63,7 @@ pub(crate) struct KnownDetails {
     pub session: Option<ConsumerId>,
     pub target: Option<NodeName>,
     pub selection: Option<serde_json::Value>,
-    pub moves: Option<serde_json::Value>,
+    pub resets: Option<serde_json::Value>,
     pub push: Option<serde_json::Value>,
     /// The size of the request's body.
     pub body_bytes: u64,
@@ -145,9 +146,9 @@ impl RequestContext {
         self.details.add(|details| details.push = Some(target()));
     }
 
-    /// Notes for the audit log where the request moves a group. A later call replaces it.
-    pub fn note_moves(&self, moves: impl FnOnce() -> serde_json::Value) {
-        self.details.add(|details| details.moves = Some(moves()));
+    /// Notes for the audit log which offsets the request resets. A later call replaces it.
+    pub fn note_resets(&self, resets: impl FnOnce() -> serde_json::Value) {
+        self.details.add(|details| details.resets = Some(resets()));
     }
 
     /// Describes the end of the stream that this request opens, for the audit log.
@@ -287,6 +288,35 @@ impl<'a> RequestRecord<'a> {
         }
     }
 
+    /// Returns the records in the response. Those of a stream are counted when they are sent.
+    fn read_records(&self) -> RecordCounts {
+        let is_read = matches!(
+            self.action,
+            AuditedAction::Consume | AuditedAction::Receive | AuditedAction::Messages
+        );
+        match self.response {
+            Some(ResponseSummary {
+                records: Some(records @ 1..),
+                body_bytes: bytes,
+                ..
+            }) if is_read => RecordCounts { records, bytes },
+            _ => RecordCounts::default(),
+        }
+    }
+
+    /// Counts the request for its principal. Those that need no credential, such as probes, have none.
+    fn count_usage(&self, code: Option<Code>) {
+        let usage = &self.state.usage;
+        let refusal = code.map(refusal);
+        match self.caller.get() {
+            Some(caller) => usage.count_request(caller, refusal, self.read_records()),
+            None if code == Some(Code::Unauthorized) => {
+                usage.count_request(&Caller::UNRESTRICTED, refusal, RecordCounts::default());
+            }
+            None => {}
+        }
+    }
+
     fn write_audit_log(&self, mut details: KnownDetails, decisions: Decisions) {
         details.look_up_session(self.state);
         let caller = self.caller.get();
@@ -315,7 +345,7 @@ impl<'a> RequestRecord<'a> {
             session: details.session,
             target: details.target,
             selection: details.selection,
-            moves: details.moves,
+            resets: details.resets,
             push: details.push,
         };
         self.state.access.audit.record(request, counts);
@@ -365,10 +395,21 @@ impl<'a> RequestRecord<'a> {
     }
 }
 
+fn refusal(code: Code) -> Refusal {
+    let is_limit_of_role = matches!(code, Code::RateLimited | Code::SessionLimitReached);
+    match code.info().status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Refusal::Denied,
+        StatusCode::TOO_MANY_REQUESTS if is_limit_of_role => Refusal::Throttled,
+        StatusCode::TOO_MANY_REQUESTS => Refusal::Busy,
+        _ => Refusal::Other,
+    }
+}
+
 impl Drop for RequestRecord<'_> {
     fn drop(&mut self) {
         let recorder = &self.state.recorder;
         let code = self.response.as_ref().and_then(|response| response.code);
+        self.count_usage(code);
         let decisions = match self.caller.get() {
             Some(caller) => {
                 let decisions = caller.take_decisions();

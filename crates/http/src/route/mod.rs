@@ -6,6 +6,7 @@ use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::{Caller, RequiredRights};
+use sluice_admission::Purpose;
 use sluice_admission::audit::AuditedAction;
 pub use sluice_cluster::operations::Effect;
 pub use sluice_monitor::Activity;
@@ -80,10 +81,13 @@ pub enum RouteAccess {
     /// serves it even if it serves no records.
     OwnIdentity,
     Admin(AdminRight),
+    /// Like `Admin` on the admin port, and like `Principals` on the client port. There, the handler
+    /// must limit its response to what the caller may see.
+    AdminOrPrincipals(AdminRight),
 }
 
 /// The treatment of a route's requests by a [busy node](crate::overload). Public routes and those of
-/// the admin port are always served.
+/// the admin port are always served. It also decides how they are treated above the limit `requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenBusy {
     /// They wait for their turn in a flow of this activity, and can be refused.
@@ -120,11 +124,31 @@ impl Route {
         self.when_busy == WhenBusy::Acknowledge
     }
 
+    pub(crate) fn purpose(&self) -> Purpose {
+        if matches!(
+            self.access,
+            RouteAccess::AdminOrPrincipals(_) | RouteAccess::OwnIdentity
+        ) {
+            return Purpose::Inspect;
+        }
+        match self.when_busy {
+            WhenBusy::Serve | WhenBusy::Acknowledge => Purpose::Finish,
+            // Only the parsed request shows whether it has work to finish.
+            WhenBusy::Refuse(Activity::Poll | Activity::Receive | Activity::Stream) => {
+                Purpose::Continue
+            }
+            WhenBusy::Refuse(Activity::Write | Activity::Subscribe | Activity::Other) => {
+                Purpose::Begin
+            }
+        }
+    }
+
     /// Checks that the caller may use this route on this port.
     pub(crate) fn check_caller(&self, caller: &Caller, entrance: Entrance) -> Result<(), Problem> {
         let (admin, is_for_console) = match (self.access, entrance, self.effect) {
             (RouteAccess::Admin(right), ..) => (Some(right), false),
             (_, Entrance::ClientPort, _) => (None, false),
+            (RouteAccess::AdminOrPrincipals(right), ..) => (Some(right), false),
             // The admin port also has some routes of the client port, for the console.
             (_, _, Effect::Read) => (Some(AdminRight::Read), true),
             _ => (Some(AdminRight::Write), true),

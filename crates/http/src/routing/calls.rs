@@ -1,11 +1,11 @@
 //! Connects requests with the typed calls of [`sluice_cluster::operations`].
 
-use sluice_cluster::group_move::{GroupMover, MoveError};
 use sluice_cluster::operations::{
     Applied, CallError, CodedError, Operations, PeerCall, RequestStep, ask_living_nodes,
 };
 use sluice_cluster::ownership;
-use sluice_raft::Node;
+use sluice_cluster::reset_offsets::{OffsetResetter, ResetError};
+use sluice_raft::{Node, Session};
 use sluice_types::{GroupId, NodeName};
 
 use crate::error::{Code, Problem, kafka_timeout};
@@ -24,14 +24,19 @@ impl AppState {
 }
 
 impl RequestContext {
-    pub fn group_mover<'a>(&'a self, group: &'a GroupId) -> GroupMover<'a, PeerClient> {
-        GroupMover {
+    pub fn offset_resetter<'a>(
+        &'a self,
+        group: &'a GroupId,
+        sees_session: &'a dyn Fn(&Session) -> bool,
+    ) -> OffsetResetter<'a, PeerClient> {
+        OffsetResetter {
             group,
             call: self.call(),
             admin: self.admin(),
             operations: self.state().operations(),
             registry: self.state().monitor.registry(),
             identity: &self.state().identity,
+            sees_session,
             late_commit_window: self.state().config.admin.late_commit_window,
         }
     }
@@ -89,7 +94,7 @@ impl From<CallError> for Problem {
     }
 }
 
-impl MoveError for Problem {
+impl ResetError for Problem {
     fn group_has_members(detail: String) -> Self {
         Self::new(Code::GroupHasMembers, detail)
     }

@@ -79,7 +79,7 @@ impl RequestContext {
         NodeOf<C>: NodePart,
     {
         if let Some(id) = to.consumer_id() {
-            self.set_consumer_id(id.clone());
+            self.set_consumer_id(id);
         }
         let node = NodePart::of(self.state());
         arguments.resolve(&mut to, node, &self.call()).await?;

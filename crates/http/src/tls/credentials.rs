@@ -65,16 +65,10 @@ pub(super) struct Credentials {
 
 impl FileContents {
     pub(super) fn read(port: &PortTls) -> Result<Self, TlsError> {
-        let read = |path: &PathBuf| {
-            fs::read(path).map_err(|error| TlsError::Unreadable {
-                path: path.clone(),
-                reason: error.to_string(),
-            })
-        };
         Ok(Self {
-            certificates: read(&port.cert_file)?,
-            key: read(&port.key_file)?,
-            client_ca: port.client_ca_file.as_ref().map(read).transpose()?,
+            certificates: read_file(&port.cert_file)?,
+            key: read_file(&port.key_file)?,
+            client_ca: port.client_ca_file.as_deref().map(read_file).transpose()?,
         })
     }
 
@@ -120,20 +114,31 @@ impl FileContents {
 
 const CERTIFICATE: &str = "certificate";
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| TlsError::Unreadable {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    })
+}
+
+/// Returns at least one certificate.
+pub(super) fn certificates(
+    path: &Path,
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = parsed.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| wrong_content(path, CERTIFICATE))
 }
 
-fn wrong_content(path: &Path, expected: &'static str) -> TlsError {
+pub(super) fn wrong_content(path: &Path, expected: &'static str) -> TlsError {
     TlsError::WrongContent {
         path: path.to_owned(),
         expected,
     }
 }
 
-fn unsupported(path: &Path, error: &rustls::Error) -> TlsError {
+pub(super) fn unsupported(path: &Path, error: &rustls::Error) -> TlsError {
     TlsError::Unsupported {
         path: path.to_owned(),
         reason: error.to_string(),

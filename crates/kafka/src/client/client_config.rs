@@ -88,7 +88,7 @@ pub fn consumer_config(
     match membership {
         // The embedded broker does not support static members.
         GroupMembership::Member(id) if !config.has_embedded_broker => {
-            client.set("group.instance.id", id.as_str());
+            client.set("group.instance.id", id.group_instance_id());
         }
         GroupMembership::Member(_) | GroupMembership::Standalone => {}
     }

@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::{
-    ConsumerId, CreationStamp, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq,
-    TopicId, TopicName, TopicPartition,
+    CreationStamp, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq, TopicId,
+    TopicName, TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -35,7 +35,7 @@ pub struct ManualCommits {
     pub permit: Arc<dyn Fn() -> bool + Send + Sync>,
     pub lost: Arc<LostCommits>,
     /// The `group.instance.id` that the session had as a member; `None` if Kafka has no static members.
-    pub instance_id: Option<ConsumerId>,
+    pub instance_id: Option<String>,
 }
 
 /// A Kafka consumer and its pending commits. The session actor and the running op share it.
@@ -349,7 +349,7 @@ impl GroupConnection {
             && let Some(instance_id) = &manual.instance_id
             && (manual.permit)()
         {
-            match self.consumer.remove_member(instance_id.as_str(), deadline) {
+            match self.consumer.remove_member(instance_id, deadline) {
                 // Brokers before 2.4 lack the request.
                 Ok(()) | Err(Code::UnsupportedFeature) => {}
                 Err(code) => return Err(code_to_error(code)),

@@ -81,6 +81,12 @@ pub fn initial_cursor(id: &ConsumerId, creation_stamp: CreationStamp) -> String 
     Cursor::initial(creation_stamp).encode(id)
 }
 
+/// Leaves the principal out, so that a client can subscribe again with its last cursor after access
+/// rules have come into force. The creation stamp distinguishes sessions with the same name.
+fn hash_of_name(id: &ConsumerId) -> [u8; 4] {
+    crc32fast::hash(id.name().as_bytes()).to_be_bytes()
+}
+
 impl Cursor {
     /// The number of positions that certainly fit into the text.
     pub const MAX_PARTITIONS: usize = 1_000;
@@ -103,7 +109,7 @@ impl Cursor {
     pub fn encode(&self, id: &ConsumerId) -> String {
         let mut bytes = Vec::with_capacity(64 + self.positions.len() * 8);
         bytes.push(VERSION);
-        bytes.extend_from_slice(&crc32fast::hash(id.as_str().as_bytes()).to_be_bytes());
+        bytes.extend_from_slice(&hash_of_name(id));
         bytes.extend_from_slice(&self.creation_stamp.get().to_be_bytes());
         let response = self.response.encode();
         bytes.push(
@@ -141,7 +147,7 @@ impl Cursor {
             return Err("has a version that this node does not support");
         }
         let id_hash = take_bytes::<4>(&mut rest).ok_or(DAMAGED)?;
-        if id_hash != crc32fast::hash(id.as_str().as_bytes()).to_be_bytes() {
+        if id_hash != hash_of_name(id) {
             return Err("belongs to another session");
         }
         Self::decode_content(&mut rest).ok_or(DAMAGED)
@@ -281,6 +287,13 @@ mod tests {
             partition: Partition::new(partition).unwrap(),
             offset: Offset::new(offset).unwrap(),
         }
+    }
+
+    #[test]
+    fn a_cursor_stays_valid_when_the_id_gets_a_principal() {
+        let text = cursor(vec![position(0, 0, 5)]).encode(&id());
+        let qualified = id().with_principal(&"billing".parse().unwrap());
+        assert!(Cursor::decode(&text, &qualified).is_ok());
     }
 
     #[test]

@@ -170,6 +170,10 @@ pub struct Delivery {
     pub(super) span: TraceSpan,
     /// Whether the client has its response before the outcomes are known.
     pub(super) is_async: bool,
+    /// The number of records that were put into the queue.
+    pub queued_records: usize,
+    /// The bytes of their keys, values and headers.
+    pub queued_bytes: usize,
 }
 
 /// A guard that withdraws the unsent records of a client that has left. It will send them again, and
@@ -319,6 +323,8 @@ mod tests {
             started_at: Instant::now(),
             span: TraceSpan::default(),
             is_async: false,
+            queued_records: 0,
+            queued_bytes: 0,
         }
     }
 

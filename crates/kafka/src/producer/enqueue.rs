@@ -38,6 +38,8 @@ pub(super) struct Enqueuer {
     pub(super) next: usize,
     /// The number of records in the queue.
     pub(super) sent: usize,
+    /// The bytes of their keys, values and headers.
+    pub(super) sent_bytes: usize,
 }
 
 impl Enqueuer {
@@ -49,7 +51,10 @@ impl Enqueuer {
                 None => self.enqueue_record(record)?,
             };
             match enqueued {
-                Ok(()) => self.sent += 1,
+                Ok(bytes) => {
+                    self.sent += 1;
+                    self.sent_bytes += bytes;
+                }
                 Err(error) => {
                     self.metrics.count_error(&error);
                     self.tracker.complete(self.next, Err(error));
@@ -128,11 +133,11 @@ impl RecordSerializer {
 }
 
 impl Enqueuer {
-    /// The inner error refuses only this record.
+    /// Returns the bytes of the record. The inner error refuses only this record.
     fn enqueue_record(
         &self,
         record: &ProducerRecord,
-    ) -> Result<Result<(), RecordError>, Interruption> {
+    ) -> Result<Result<usize, RecordError>, Interruption> {
         let (encoded, bytes) = match self.serializer.serialize(record) {
             Ok(serialized) => serialized,
             Err(error) => return Ok(Err(error)),
@@ -141,7 +146,7 @@ impl Enqueuer {
         let topic = self.request.topic.as_str();
         let Err((code, pending_record)) = self.producer.send(topic, encoded, pending_record) else {
             self.metrics.record_bytes.inc_by(bytes as u64);
-            return Ok(Ok(()));
+            return Ok(Ok(bytes));
         };
         pending_record.cancel_report();
         match code {

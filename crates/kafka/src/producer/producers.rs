@@ -190,6 +190,7 @@ impl Producers {
             has_refreshed_metadata: false,
             next: 0,
             sent: 0,
+            sent_bytes: 0,
         };
         let mut has_replaced = false;
         loop {
@@ -239,6 +240,8 @@ impl Producers {
             started_at: began,
             span,
             is_async: enqueuer.request.is_async,
+            queued_records: enqueuer.sent,
+            queued_bytes: enqueuer.sent_bytes,
         })
     }
 

@@ -23,4 +23,4 @@ mod topic_tail;
 pub use fetch_progress::{Fetched, FetchedPartitions, WantedOffsets};
 pub use record_reader::{Followed, ReadPattern, Record, RecordReader};
 pub use topic_log::{LogEvent, LogReader, TopicLog};
-pub use topic_tail::{TailRecords, TailWriter, TopicTail};
+pub use topic_tail::{TailBody, TailRecords, TailWriter, TopicTail};

@@ -253,7 +253,7 @@ impl<'de> Deserialize<'de> for ApiQueueStart {
 #[schema(example = json!({"queues": [inspected_example()], "silent_nodes": []}))]
 pub struct InspectedQueues {
     pub queues: Vec<InspectedQueue>,
-    /// The nodes that did not respond within 250 ms. Their queues have no figures.
+    /// The nodes that did not respond within 250 ms. Their queues have no figures. Empty on the client port.
     #[schema(value_type = Vec<String>)]
     pub silent_nodes: Vec<NodeName>,
 }

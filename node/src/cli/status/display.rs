@@ -1,7 +1,8 @@
 //! Describes a cluster in text: whether it is healthy, and tables of its alerts and its nodes.
 
 use sluice_api::admin::cluster_response::{ClusterNode, ClusterNodeState, ClusterResponse};
-use sluice_api::responses::{Alert, AlertList};
+use sluice_api::responses::{Alert, AlertList, UsageList};
+use sluice_types::PrincipalName;
 
 use super::Readiness;
 use crate::cli::table::{Table, plain};
@@ -73,6 +74,10 @@ fn alert_row(alert: &Alert) -> AlertRow<'_> {
     let subjects = [
         alert.queue.as_ref().map(|name| format!("queue {name}")),
         alert.group_id.as_ref().map(|id| format!("group {id}")),
+        alert
+            .principal
+            .as_ref()
+            .map(|name| format!("principal {name}")),
         alert.consumer_id.as_ref().map(|id| format!("session {id}")),
     ];
     let named = Vec::from_iter(subjects.into_iter().flatten());
@@ -152,6 +157,33 @@ pub(super) fn table(cluster: &ClusterResponse) -> String {
     table
 }
 
+/// Returns a table of the heaviest principals. Without access rules all requests are anonymous, and it
+/// returns nothing.
+pub(super) fn usage_table(usage: &UsageList) -> String {
+    let anonymous = PrincipalName::anonymous();
+    if usage.principals.iter().all(|it| it.principal == anonymous) {
+        return String::new();
+    }
+    let table = Table::of(&usage.principals)
+        .text("PRINCIPAL", |row| &row.principal)
+        .number("REQUESTS", |row| rate(row.requests))
+        .number("REFUSED", |row| rate(row.refusals))
+        .number("RECORDS IN", |row| rate(row.records_in))
+        .number("RECORDS OUT", |row| rate(row.records_out))
+        .number("KIB IN", |row| rate(row.bytes_in / 1024.0))
+        .number("KIB OUT", |row| rate(row.bytes_out / 1024.0))
+        .render();
+    let mut heading = "The heaviest principals of the last minute, per second".to_owned();
+    if !usage.silent_nodes.is_empty() {
+        heading += &format!(", without {}", plain(&usage.silent_nodes));
+    }
+    format!("\n{heading}:\n\n{table}")
+}
+
+fn rate(per_second: f64) -> String {
+    format!("{per_second:.1}")
+}
+
 /// Returns the state to print. To the registry, a node that was shut down gracefully is dead.
 fn display_state(node: &ClusterNode) -> String {
     match node.state {
@@ -202,6 +234,24 @@ n2       dead      -              0  0.1.0          -       -      -  -         
 ";
         assert_eq!(table(&cluster), expected);
         assert!(rules_warning(&cluster).is_some());
+    }
+
+    #[test]
+    fn principals_are_listed_unless_all_are_anonymous() {
+        let table_of = |name: &str| {
+            let principal = json!({"principal": name, "requests": 40.52, "refusals": 0, "records_in": 19000,
+                                   "records_out": 0, "bytes_in": 2048, "bytes_out": 0});
+            let usage = json!({"principals": [principal], "topics": [], "silent_nodes": ["n2"]});
+            usage_table(&serde_json::from_value(usage).unwrap())
+        };
+        let expected = "
+The heaviest principals of the last minute, per second, without n2:
+
+PRINCIPAL  REQUESTS  REFUSED  RECORDS IN  RECORDS OUT  KIB IN  KIB OUT
+billing        40.5      0.0     19000.0          0.0     2.0      0.0
+";
+        assert_eq!(table_of("billing"), expected);
+        assert_eq!(table_of("anonymous"), "");
     }
 
     #[test]

@@ -1,12 +1,17 @@
-//! `sluice status` prints whether the cluster is healthy, its alerts and its nodes.
+//! `sluice status` prints whether the cluster is healthy, its alerts, its nodes and its heaviest
+//! principals.
 
 mod display;
+mod team;
 
 use std::time::Duration;
 
 use serde::Serialize;
 use sluice_api::admin::cluster_response::ClusterResponse;
-use sluice_api::responses::{Alert, AlertList, ComponentStatus, ReadyzResponse, Severity};
+use sluice_api::responses::{
+    Alert, AlertList, ComponentStatus, ListedGroup, ReadyzResponse, Severity, UsageList,
+};
+use sluice_http::error::Code;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::admin_port::{AdminPort, Client, Failure};
@@ -18,6 +23,10 @@ pub(super) use display::alerts_table;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long to wait for a response. The node itself waits up to a second for its leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many of the heaviest principals are shown.
+const MAX_PRINCIPALS: usize = 5;
+const DELAY_NOTE: &str =
+    "\nGroups and queues are checked periodically, so the last minute's problems may be missing.\n";
 
 /// The flags of `sluice status`.
 #[derive(Clone, Debug, clap::Args)]
@@ -25,7 +34,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 Exit status: 0 if all is well. 1 if there is no leader or a dead node (a node that was shut down \
 gracefully is not dead), or the node that responds is not ready or does not reach Kafka. Otherwise 2 if \
 there is a critical alert or a warning. 64 if a flag or the API key is wrong, 69 if the admin port does \
-not respond.")]
+not respond.
+
+On the client port, it shows your own alerts and groups, and only the alerts decide between 0 and 2.")]
 pub(crate) struct Args {
     /// Waits up to this long until the exit status is 0, for example 30s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -47,11 +58,18 @@ enum Readiness {
 /// The result of one check. With `--json`, it is the output.
 #[derive(Serialize)]
 struct Report {
+    /// `None` on the client port.
     #[serde(flatten)]
-    cluster: ClusterResponse,
+    cluster: Option<ClusterResponse>,
+    /// Only on the client port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<Vec<ListedGroup>>,
     /// `None` with `--no-alerts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     alerts: Option<Vec<Alert>>,
+    /// `None` with `--no-alerts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<UsageList>,
     #[serde(skip)]
     text: String,
     #[serde(skip)]
@@ -89,6 +107,13 @@ pub(super) async fn fetch_alerts(
     client.fetch(request.timeout(REQUEST_TIMEOUT)).await
 }
 
+async fn fetch_usage(client: &Client) -> Result<UsageList, Failure> {
+    let request = client
+        .get(&["api", "usage"])
+        .query(&[("limit", MAX_PRINCIPALS)]);
+    client.fetch(request.timeout(REQUEST_TIMEOUT)).await
+}
+
 async fn fetch_readiness(client: &Client) -> Result<Readiness, Failure> {
     let request = client.get(&["readyz"]).timeout(REQUEST_TIMEOUT);
     match client.fetch::<ReadyzResponse>(request).await {
@@ -106,19 +131,33 @@ async fn fetch_readiness(client: &Client) -> Result<Readiness, Failure> {
     }
 }
 
+fn count_serious<'a>(alerts: impl IntoIterator<Item = &'a Alert>) -> usize {
+    let alerts = alerts.into_iter();
+    alerts.filter(|it| it.severity != Severity::Info).count()
+}
+
 async fn check(client: &Client, args: &Args) -> Result<Report, Failure> {
     let request = client.get(&["api", "cluster"]).timeout(REQUEST_TIMEOUT);
-    let cluster: ClusterResponse = client.fetch(request).await?;
+    let cluster: ClusterResponse = match client.fetch(request).await {
+        // The nodes are all that --no-alerts checks, and the client port does not show them.
+        Err(failure) if failure.has_code(Code::RouteNotFound) && !args.no_alerts => {
+            return team::check(client).await;
+        }
+        fetched => fetched?,
+    };
     let problems = display::problems(&cluster, &fetch_readiness(client).await?);
     let listed = if args.no_alerts {
         None
     } else {
         Some(fetch_alerts(client, ("limit", "1000")).await?)
     };
+    let usage = if args.no_alerts {
+        None
+    } else {
+        Some(fetch_usage(client).await?)
+    };
     let alerts = listed.iter().flat_map(|listed| &listed.alerts);
-    let serious = alerts
-        .filter(|alert| alert.severity != Severity::Info)
-        .count();
+    let serious = count_serious(alerts);
     let exit_status = match (problems.len(), serious) {
         (0, 0) => EXIT_SUCCESS,
         (0, _) => EXIT_ALERTS,
@@ -131,12 +170,17 @@ async fn check(client: &Client, args: &Args) -> Result<Report, Failure> {
         listed.as_ref().map(alerts_table).unwrap_or_default(),
         display::table(&cluster)
     );
+    if let Some(usage) = &usage {
+        text += &display::usage_table(usage);
+    }
     if exit_status == EXIT_SUCCESS && listed.is_some() {
-        text += "\nGroups and queues are checked periodically, so the last minute's problems may be missing.\n";
+        text += DELAY_NOTE;
     }
     Ok(Report {
-        cluster,
+        cluster: Some(cluster),
+        groups: None,
         alerts: listed.map(|listed| listed.alerts),
+        usage,
         text,
         exit_status,
     })

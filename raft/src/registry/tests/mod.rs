@@ -180,10 +180,7 @@ pub(crate) fn of_principal(
     let Command::Create(mut new_session) = command else {
         panic!("{command:?} creates no session");
     };
-    new_session.spec.principal = Some(Principal {
-        name: principal.parse().unwrap(),
-        roles: Vec::new(),
-    });
+    new_session.spec.principal = Some(Principal::named(principal.parse().unwrap()));
     new_session.session_limit = session_limit;
     Command::Create(new_session)
 }

@@ -335,7 +335,6 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
         filter.requested.add(field, "a");
     }
     filter.required = [("t".parse().unwrap(), [filter.requested.clone()].into())].into();
-    filter.claims = [("sub".to_owned(), ["a".to_owned()].into())].into();
     let exported = serde_json::to_string(filter).unwrap();
     assert_eq!(
         serde_json::from_str(&exported).ok().as_ref(),
@@ -358,6 +357,7 @@ fn a_queue_with_push_is_written_as_it_was_recorded() {
         principal: Some(sluice_types::Principal {
             name: "shop".parse().unwrap(),
             roles: Vec::new(),
+            claims: [("sub".to_owned(), ["a".to_owned()].into())].into(),
         }),
         headers: Some(vec!["a".to_owned()]),
     };

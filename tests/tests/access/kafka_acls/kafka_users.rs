@@ -280,10 +280,13 @@ async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
         );
     }
     visible.reverse();
-    assert_eq!(
-        billing.get("/api/queues").await.expect(200)["queues"],
-        json!(visible)
-    );
+    let listed = billing.get("/api/queues").await.expect(200);
+    let listed = listed["queues"].as_array().unwrap().iter();
+    let listed = listed.map(|it| json!({"queue": it["queue"], "topics": it["topics"]}));
+    assert_eq!(Vec::from_iter(listed), visible);
+    let events = billing.get("/api/events").await.expect(200);
+    assert!(events.text.contains(&seen_topic), "{}", events.text);
+    assert!(!events.text.contains(&hidden), "{}", events.text);
 
     let queue = TestQueue::named(&billing.client, &unique("alice.q"), &[&topic]);
     let default_letters = format!("{}.dead-letters", queue.name());
@@ -301,6 +304,43 @@ async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
         .await
         .expect(200);
     queue.delete().await.expect(204);
+}
+
+/// The access rules allow everything here, so only the Kafka users separate the principals.
+#[tokio::test]
+async fn a_team_sees_and_resets_groups_as_its_kafka_user() {
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
+    let node = folder.start_node(kafka, "admin").await;
+    let client = |name| PrincipalClient::new(name, node.client());
+    let [billing, colleague, shop] = ["billing", UNUSUAL, "shop"].map(client);
+    let topic = create_topic(kafka, "alice").await;
+    let group = unique("alice.g");
+    let session = billing.subscribe(&topic, &group).await.expect(200);
+    let id = session.str_field("consumer_id");
+    for list in ["/api/consumers", "/api/groups", "/api/events"] {
+        assert!(colleague.get(list).await.expect(200).text.contains(&group));
+        assert!(!shop.get(list).await.expect(200).text.contains(&group));
+    }
+    expect_denied(shop.get(&format!("/api/groups/{group}")).await);
+    let end = format!("/api/consumers/{id}@billing/end");
+    let refused = shop.post(&end, ()).await;
+    refused.expect_problem(404, "consumer_not_found");
+
+    let offsets = json!({"offsets": {&topic: {"0": 1}}, "create": true});
+    let reset = |group: &str| format!("/api/groups/{group}/reset-offsets");
+    expect_denied(shop.post(&reset(&group), &offsets).await);
+    expect_denied(colleague.post(&reset(&unique("other")), &offsets).await);
+    let done = colleague.post(&reset(&group), &offsets).await;
+    assert_eq!(done.expect(200)["complete"], true);
+
+    // Kafka does not show alice these offsets, but would delete them with the group.
+    let shared = unique("alice.g");
+    let hidden = create_topic(kafka, "bob").await;
+    kafka.commit(&shared, &hidden, [(0, 1)]).await.unwrap();
+    let path = format!("/api/groups/{shared}");
+    let refused = billing.client.call(Method::DELETE, &path, ()).await;
+    refused.expect_problem(403, "access_denied");
 }
 
 #[tokio::test]

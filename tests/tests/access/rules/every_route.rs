@@ -7,9 +7,14 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::receipts;
-use sluice_tests::{ApiClient, ApiResponse, TestKafka, TestQueue, unique};
+use sluice_tests::{
+    AccessFile, ApiClient, ApiResponse, EventReader, TestKafka, TestNode, TestQueue, eventually,
+    unique,
+};
 
-use super::{NODE_NAME, NodeWithRules, billing_session, create_topic, subscribe};
+use super::{
+    DEADLINE, NODE_NAME, NodeWithRules, PRINCIPALS, RULES, billing_session, create_topic, subscribe,
+};
 
 /// The roles for the admin port. Each may do everything that the ones before it may.
 const ADMIN_ROLES: [&str; 3] = ["prometheus", "auditor", "operator"];
@@ -24,6 +29,10 @@ enum Access {
     WithRights,
     /// The principal that created what the path names. For all others it does not exist.
     Owner,
+    /// Every principal gets a list of its own things. Another test checks what is in it.
+    OwnList,
+    /// Principals with the rights for the session's group and topics. For all others it does not exist.
+    Team,
     /// This role for the admin port, and those after it.
     Admin(&'static str),
     /// This role for the admin port, together with the rights for the topic or the queue.
@@ -150,6 +159,7 @@ async fn call_of(
         (
             "GET",
             "/api/consumers"
+            | "/api/consumers/{id}/details"
             | "/api/cluster"
             | "/api/groups"
             | "/api/groups/{group}"
@@ -159,14 +169,16 @@ async fn call_of(
             | "/api/queues/{queue}/workers"
             | "/api/alerts"
             | "/api/backlog"
+            | "/api/usage"
             | "/api/rates",
         ) => (Admin("auditor"), 200, json!(null)),
-        ("GET", "/api/groups/{group}/seek") => (WithRights, 200, json!(null)),
-        ("POST", "/api/groups/{group}/seek") => (
+        ("GET", "/api/groups/{group}/reset-offsets") => (WithRights, 200, json!(null)),
+        ("POST", "/api/groups/{group}/reset-offsets") => (
             WithRights,
             200,
             json!({"offsets": {topic: {"0": 1}}, "create": true}),
         ),
+        ("DELETE", "/api/groups/{group}") => (WithRights, 204, json!(null)),
         ("POST", "/api/consumers/{id}/end") => (Admin("operator"), 204, json!(null)),
         ("POST", "/api/queues/{queue}/move") => {
             (Admin("operator"), 204, json!({"node": NODE_NAME}))
@@ -177,10 +189,15 @@ async fn call_of(
         ("POST", "/api/cluster/nodes/{name}/undrain") => (Admin("operator"), 204, json!(null)),
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
+    let group = unique("billing-group");
+    if (method, path) == ("DELETE", "/api/groups/{group}") {
+        let kafka = TestKafka::shared().await;
+        kafka.commit(&group, topic, [(0, 1)]).await.unwrap();
+    }
     let mut path = path
         .replace("{topic}", topic)
         .replace("{name}", NODE_NAME)
-        .replace("{group}", &unique("billing-group"))
+        .replace("{group}", &group)
         .replace("{replay}", "r")
         .replace("{writer}", "w");
     if path.ends_with("{queue}/messages") {
@@ -189,7 +206,7 @@ async fn call_of(
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=earliest");
     }
-    if method == "GET" && path.ends_with("/seek") {
+    if method == "GET" && path.ends_with("/reset-offsets") {
         path += &format!("?topic={topic}&to=latest&create=true");
     }
     if path == "/api/schemas" {
@@ -224,6 +241,22 @@ async fn call_of(
         body,
         access,
         status,
+    }
+}
+
+/// Returns who can use a request for operators that the client port has too.
+fn access_on_client_port(template: &str) -> Access {
+    match template {
+        "/api/consumers"
+        | "/api/groups"
+        | "/api/events"
+        | "/api/events/stream"
+        | "/api/alerts"
+        | "/api/backlog"
+        | "/api/queues/{queue}/workers" => Access::OwnList,
+        "/api/groups/{group}" => Access::WithRights,
+        "/api/consumers/{id}/details" | "/api/consumers/{id}/end" => Access::Team,
+        _ => panic!("{template} is for operators, and must not be on the client port"),
     }
 }
 
@@ -262,7 +295,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
     let document = document.expect(200).json;
     let is_admin_port = document["paths"]["/metrics"].is_object();
     let wrong = anonymous.clone().with_key("sluice_wrong");
-    for (path, item) in document["paths"].as_object().unwrap() {
+    for (template, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let method = method.to_uppercase();
             let RouteCall {
@@ -270,7 +303,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                 body,
                 access,
                 status,
-            } = call_of(node, "billing", &method, path, &topic).await;
+            } = call_of(node, "billing", &method, template, &topic).await;
             let role = if method == "GET" {
                 "auditor"
             } else {
@@ -279,6 +312,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
             let access = match access {
                 Access::EveryPrincipal | Access::Owner if is_admin_port => Access::Admin(role),
                 Access::WithRights if is_admin_port => Access::AdminWithRights(role),
+                Access::Admin(_) if !is_admin_port => access_on_client_port(template),
                 access => access,
             };
             let ask = async |client: &ApiClient| {
@@ -302,7 +336,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                 }
             }
             match access {
-                Access::Public => {}
+                Access::Public | Access::OwnList => {}
                 Access::EveryPrincipal => drop(ask(&client("shop")).await.expect(status)),
                 Access::WithRights => {
                     let refused = ask(&client("shop"))
@@ -311,11 +345,15 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                     assert_eq!(refused["principal"], "shop");
                     assert!(!refused["missing"].as_array().unwrap().is_empty());
                 }
-                Access::Owner => {
-                    let twin = client("twin");
+                Access::Owner | Access::Team => {
+                    let other = client(if access == Access::Team {
+                        "shop"
+                    } else {
+                        "twin"
+                    });
                     let nothing = path_of_nothing(&path);
-                    let hidden = ask(&twin).await.response();
-                    let missing = twin.call(method.parse().unwrap(), &nothing, &body).await;
+                    let hidden = ask(&other).await.response();
+                    let missing = other.call(method.parse().unwrap(), &nothing, &body).await;
                     assert_same_as_nothing(&hidden, &missing.response(), [&path, &nothing]);
                 }
                 Access::AdminWithRights(role) => {
@@ -363,6 +401,182 @@ async fn every_route_of_the_admin_port_needs_the_right_for_it() {
     check_every_route(&node.node.admin(), |principal| node.admin(principal)).await;
 }
 
+/// The address from which the clients of `billing` seem to come.
+const BILLING_ADDRESS: &str = "10.9.8.7";
+
+/// The things of one principal, with which every list of the client port has something to show.
+struct Belongings {
+    topic: String,
+    group: String,
+    session: String,
+    queue: String,
+}
+
+/// Gives a principal a running session, ended ones, a queue with a worker, and alerts of both kinds.
+async fn create_belongings(node: &NodeWithRules, principal: &str, address: &str) -> Belongings {
+    let client = node.client(principal);
+    let post = async |path: &str, body: &Value| {
+        let request = client.request(Method::POST, path).json(body);
+        let request = request.header("x-forwarded-for", address);
+        client.send(request).await.expect(200)
+    };
+    let topic = create_topic(principal, 2).await;
+    let group = unique(&format!("{principal}-group"));
+    let session = format!("{principal}-worker");
+    let subscription = json!({
+        "consumer_id": session, "group_id": group, "topics": [topic],
+        "auto_offset_reset": "earliest", "session_timeout_ms": 600_000,
+    });
+    let failed =
+        format!("/api/consumers/{session}?failed_topic={topic}&failed_partition=0&failed_offset=0");
+    for _ in 0..3 {
+        post("/api/consumers/subscribe", &subscription).await;
+        client.call(Method::DELETE, &failed, ()).await.expect(204);
+    }
+    post("/api/consumers/subscribe", &subscription).await;
+
+    let queue = TestQueue::named(&client, &unique(&format!("{principal}-queue")), &[&topic]);
+    let messages = queue.receive_count(1, json!({})).await;
+    queue.finish("reject", &messages, json!({})).await;
+    let receive = queue.receive_body(&json!({"timeout_ms": 0}));
+    post(&format!("{}/receive", queue.path()), &receive).await;
+    eventually(DEADLINE, "the principal sees its alerts", async || {
+        let alerts = client.call(Method::GET, "/api/alerts", ()).await;
+        let text = alerts.expect(200).text;
+        let has_both = text.contains("crash_loop") && text.contains("dead_letters");
+        has_both.then_some(()).ok_or(text)
+    })
+    .await;
+    Belongings {
+        queue: queue.name().to_owned(),
+        topic,
+        group,
+        session,
+    }
+}
+
+/// Checks that a response has no name or address of `billing`, except those that the request had.
+#[track_caller]
+fn assert_nothing_of_billing(request: &str, response: &str) {
+    let is_separator = |it: char| !it.is_alphanumeric() && !"-_.@".contains(it);
+    let sent = Vec::from_iter(request.split(is_separator));
+    for word in response.split(is_separator) {
+        let word = word.trim_end_matches('.');
+        let is_secret = word.contains("billing") || word == BILLING_ADDRESS;
+        // Errors also name the dead-letter topic that a queue of this name would have.
+        let name = word.trim_end_matches(".dead-letters");
+        assert!(!is_secret || sent.contains(&name), "{request}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn a_second_principal_learns_nothing_about_the_first_from_any_route() {
+    // The counts must be exact, so no other test may use this node.
+    let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
+    let node = TestNode::builder()
+        .kafka(TestKafka::shared().await)
+        .env("SLUICE_METRICS__LAG_INTERVAL", "1s")
+        .env("SLUICE_HTTP__TRUSTED_PROXIES", "127.0.0.1")
+        .access(&access);
+    let node = node.start().await;
+    let node = NodeWithRules { node, access };
+    let shop = node.client("shop").ending_streams_at("data:");
+    let mut stream = EventReader::open(shop.request(Method::GET, "/api/events/stream")).await;
+    let (first, own) = tokio::join!(
+        create_belongings(&node, "billing", BILLING_ADDRESS),
+        create_belongings(&node, "shop", "10.0.0.1"),
+    );
+    let get = async |path: &str| shop.call(Method::GET, path, ()).await;
+
+    let mut shown = String::new();
+    for port in [&shop, &node.admin("shop")] {
+        let document = port.call(Method::GET, "/openapi.json", ()).await;
+        let document = document.expect(200);
+        let paths = document["paths"].as_object().unwrap();
+        // The examples in the document have the word.
+        for (template, item) in paths.iter().filter(|it| it.0 != "/openapi.json") {
+            let mut requests = Vec::new();
+            for method in item.as_object().unwrap().keys() {
+                let method = method.to_uppercase();
+                let call = call_of(&node, "billing", &method, template, &first.topic).await;
+                requests.push((method, call.path, call.body));
+            }
+            // Their streams would not end.
+            let reads_records = template.ends_with("}/stream");
+            if item["get"].is_object() && !reads_records {
+                for (things, principal) in [(&first, "billing"), (&own, "shop")] {
+                    let path = template
+                        .replace("{topic}", &things.topic)
+                        .replace("{group}", &things.group)
+                        .replace("{queue}", &things.queue)
+                        .replace("{id}", &format!("{}@{principal}", things.session));
+                    requests.push(("GET".to_owned(), path, Value::Null));
+                }
+            }
+            for (method, path, body) in requests {
+                let response = port.call(method.parse().unwrap(), &path, &body).await;
+                let text = response.response().text;
+                assert_nothing_of_billing(&format!("{method} {path} {body}"), &text);
+                shown += &text;
+            }
+        }
+    }
+    for expected in [
+        "shop-worker@shop",
+        "10.0.0.1",
+        "crash_loop",
+        "queue_created",
+    ] {
+        assert!(shown.contains(expected), "{expected}");
+    }
+    assert!(!shown.contains("node_alive"));
+
+    // Filters and pages show no counts either.
+    let sessions = get("/api/consumers?limit=1").await.expect(200);
+    assert_eq!(sessions["total"], 1);
+    assert_eq!(sessions["next_cursor"], Value::Null);
+    let groups = get("/api/groups?limit=1&native=true").await.expect(200);
+    assert_eq!(groups["total"], 1);
+    assert_nothing_of_billing("", &groups.text);
+    for (path, member) in [
+        ("/api/consumers?principal=billing".to_owned(), "consumers"),
+        (
+            format!("/api/consumers?search={BILLING_ADDRESS}"),
+            "consumers",
+        ),
+        (format!("/api/groups?search={}", first.topic), "groups"),
+        (format!("/api/events?group_id={}", first.group), "events"),
+        (format!("/api/events?queue={}", first.queue), "events"),
+        (format!("/api/backlog?name={}", first.group), "samples"),
+        (format!("/api/backlog?name={}", first.queue), "samples"),
+        ("/api/backlog".to_owned(), "samples"),
+        (format!("/api/queues/{}/workers", first.queue), "workers"),
+    ] {
+        let response = get(&path).await.expect(200);
+        assert_eq!(response[member], json!([]), "{path}");
+        assert_eq!(response["total"].as_u64().unwrap_or(0), 0, "{path}");
+    }
+    let alerts = get("/api/alerts").await.expect(200);
+    assert_eq!(alerts["total"], alerts["alerts"].as_array().unwrap().len());
+    let curve = get(&format!("/api/backlog?name={}", own.group)).await;
+    assert_ne!(curve.expect(200)["samples"], json!([]));
+
+    // The stream was open all the time, and this is its last event.
+    let end = format!("/api/consumers/{}/end", own.session);
+    shop.call(Method::POST, &end, ()).await.expect(204);
+    loop {
+        let event = stream.next().await.unwrap().data;
+        assert_nothing_of_billing("", &event.to_string());
+        assert!(
+            event["group_id"] == own.group || event["queue"] == own.queue,
+            "{event}"
+        );
+        if event["reason"] == "operator" {
+            break;
+        }
+    }
+}
+
 #[tokio::test]
 async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     let node = NodeWithRules::shared().await;
@@ -374,7 +588,7 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
         .produce(&topic, records)
         .await
         .unwrap();
-    let alice = node.client("alice").ending_streams_at("hers");
+    let alice = node.client("alice");
     let document = alice.call(Method::GET, "/openapi.json", ()).await;
     let mut applying = Vec::new();
     let mut refusing = Vec::new();
@@ -383,6 +597,12 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
             let method = method.to_uppercase();
             let call = call_of(node, "alice", &method, path, &topic).await;
             let response = alice
+                .clone()
+                .ending_streams_at(if path == "/api/events/stream" {
+                    "data:"
+                } else {
+                    "hers"
+                })
                 .call(method.parse().unwrap(), &call.path, &call.body)
                 .await;
             if response.code() == Some("access_denied") {
@@ -390,6 +610,8 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
                 continue;
             }
             let text = response.expect(call.status).text;
+            // The OpenAPI document has this kind of alert.
+            let text = text.replace("foreign_consumer", "");
             assert!(!text.contains("foreign"), "{method} {path}: {text}");
             if text.contains("\"hers\"") {
                 applying.push(path.clone());
@@ -405,7 +627,9 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     ];
     assert_eq!(applying, expected);
     // Several clients share the records of these, so none of them can be left out for one.
-    let is_shared = |path: &String| path == "/consume" || path.starts_with("/api/queues/");
+    let is_shared = |path: &String| {
+        path == "/consume" || path.starts_with("/api/queues/") || path.starts_with("/api/groups/")
+    };
     // A schema describes the records of all.
     refusing.retain(|path| path != "/api/schemas");
     assert!(refusing.iter().all(is_shared), "{refusing:?}");

@@ -84,6 +84,7 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     })
     .await;
     assert_eq!(refused["principal"], "twin");
+    assert_eq!(refused["limit_name"], "session_share");
 }
 
 /// Returns a body of exactly 512 KiB. A larger one could count a second time, for being parsed.

@@ -1,11 +1,12 @@
 //! Tests the limits that a role has for each second, and how principals share a node.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::queue::ReceivedMessage;
+use sluice_tests::queue::{ReceiptOutcome, ReceivedMessage, receipts};
 use sluice_tests::{
     AccessFile, ApiClient, ApiResponse, ApiResult, TestCluster, TestKafka, TestNode, TestQueue,
     eventually, unique,
@@ -142,33 +143,142 @@ async fn records_above_the_limit_are_written_and_delay_the_next_ones() {
     assert_eq!(kafka.read_all(&topic).await.unwrap().len(), 2);
 }
 
+/// `Retry-After` shows the share of a node without a measurement of speed.
 #[tokio::test]
-async fn only_the_entry_node_counts_a_request_and_allows_its_share() {
+async fn the_nodes_that_a_principal_uses_share_its_limit() {
+    const WHOLE_LIMIT: RangeInclusive<u64> = 400..=600;
+    const HALF_LIMIT: RangeInclusive<u64> = 1_000..=1_200;
     let kafka = TestKafka::shared().await;
     let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
-    let access = AccessFile::create(&["billing"], RULES).unwrap();
-    let cluster = TestCluster::builder(kafka.bootstrap()).nodes(2);
+    let rules = "[role.billing]\nwrite = ['*']\nproduce = '1KiB/s'";
+    let access = AccessFile::create(&["billing"], rules).unwrap();
+    let cluster = TestCluster::builder(kafka.bootstrap()).nodes(3);
     let cluster = cluster.access(&access).start().await;
-    let [entry, owner] = [0, 1].map(|node| access.client("billing", &cluster.client(node)));
-    let id = unique("c");
-    let body = json!({"group_id": unique("g"), "topics": [topic], "consumer_id": id});
-    eventually(DEADLINE, "the session is on node 1", async || {
-        owner.subscribe(&body).await.expect(200);
-        let session = owner.describe(&id).await.expect(200);
-        if cluster.node_number(session.str_field("owner")) == Some(1) {
-            return true;
-        }
-        owner.delete(&id).await.expect(204);
-        false
+    let produce = async |node, bytes| {
+        let body = json!({"records": [{"value": "x".repeat(bytes)}]});
+        let client = access.client("billing", &cluster.client(node));
+        client.produce(&topic, &[], body).await
+    };
+    let wait_for_share = async |node, seconds: RangeInclusive<u64>| {
+        eventually(DEADLINE, "the node has the expected share", async || {
+            let refused = produce(node, 1).await.expect_problem(429, "rate_limited");
+            let wait = retry_after(&refused).as_secs();
+            seconds.contains(&wait).then_some(()).ok_or(wait)
+        })
+        .await;
+    };
+
+    // This is the allowance of 600 seconds.
+    produce(0, 600 << 10).await.expect(200);
+    wait_for_share(0, WHOLE_LIMIT).await;
+
+    produce(1, 600 << 10).await.expect(200);
+    wait_for_share(0, HALF_LIMIT).await;
+    wait_for_share(1, HALF_LIMIT).await;
+
+    cluster.kill(1).await;
+    wait_for_share(0, WHOLE_LIMIT).await;
+}
+
+/// Repeats a request until its principal's limit lets it pass.
+async fn send_within_limit(send: impl AsyncFn() -> ApiResult) -> ApiResponse {
+    eventually(DEADLINE, "the request passes", async || {
+        let result = send().await;
+        (result.status() != Some(429)).then(|| result.expect(200))
     })
+    .await
+}
+
+#[tokio::test]
+async fn a_throttled_principal_finishes_its_work_and_is_diagnosed_as_throttled() {
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    kafka.fill(&topic, 1_000, 0).await.unwrap();
+    let rules = "
+        [role.billing]
+        read = ['*']
+        write = ['*']
+        groups = ['*']
+        manage_queues = ['*']
+        requests = '2/s'
+        [role.operator]
+        admin = 'read'
+    ";
+    let access = AccessFile::create(&["billing", "operator"], rules).unwrap();
+    let cluster = TestCluster::builder(kafka.bootstrap()).nodes(2);
+    let cluster = cluster.env("SLUICE_METRICS__LAG_INTERVAL", "1s");
+    let cluster = cluster.access(&access).start().await;
+    let billing = |node| access.client("billing", &cluster.client(node));
+    let group = unique("g");
+    let id = unique("c");
+    let body = json!({"group_id": group, "topics": [topic], "consumer_id": id, "auto_offset_reset": "earliest", "auto_commit": false, "session_timeout_ms": 600_000});
+    send_within_limit(async || billing(0).subscribe(&body).await).await;
+    let session = send_within_limit(async || billing(0).describe(&id).await).await;
+    let owner = cluster.node_number(session.str_field("owner")).unwrap();
+    let client = billing(1 - owner);
+
+    // Each poll commits the record of the one before, also the first that is refused.
+    let poll = json!({"max_records": 1});
+    let mut polled = send_within_limit(async || client.consume(&id, &poll).await).await;
+    let refused = loop {
+        let next = json!({"max_records": 1, "after": polled["cursor"], "commit": true});
+        let result = client.consume(&id, next).await;
+        if result.status() != Some(200) {
+            break result.expect_problem(429, "rate_limited");
+        }
+        polled = result.response();
+    };
+    assert_eq!(refused["principal"], "billing");
+    assert_eq!(refused["limit"], 2);
+    let session = send_within_limit(async || client.describe(&id).await).await;
+    let processed = polled.records()[0]["offset"].as_i64().unwrap();
+    assert_eq!(session["committed"][&topic]["0"], processed + 1);
+    for _ in 0..10 {
+        client.commit(&id, json!({})).await.expect(200);
+    }
+
+    let queue = TestQueue::new(&client, &[&topic]);
+    let receive = async |options| queue.post("receive", queue.receive_body(&options)).await;
+    let mut messages = Vec::new();
+    while messages.len() < 10 {
+        let received = send_within_limit(async || receive(json!({"max_records": 10})).await).await;
+        messages.extend(ReceivedMessage::all_of(&received));
+    }
+    let refused = loop {
+        let done = [messages.pop().unwrap()];
+        let result = receive(json!({"ack": receipts(&done)})).await;
+        if result.status() != Some(200) {
+            break result.expect_problem(429, "rate_limited");
+        }
+        messages.extend(ReceivedMessage::all_of(&result.response()));
+    };
+    let acks = ReceiptOutcome::acks_of(&refused);
+    assert_eq!(acks, Some(vec![ReceiptOutcome::Confirmed]));
+    for message in messages {
+        queue.ack(&[message]).await;
+    }
+
+    let operator = access.client("operator", &cluster.node(owner).admin());
+    eventually(
+        DEADLINE,
+        "the group and the queue are throttled",
+        async || {
+            while client.consume(&id, &poll).await.status() == Some(200) {}
+            while receive(json!({})).await.status() == Some(200) {}
+            let listed = operator.call(Method::GET, "/api/alerts", ()).await;
+            let listed = listed.expect(200);
+            let is_throttled = |member: &str, name: &str| {
+                let mut alerts = listed["alerts"].as_array().unwrap().iter();
+                alerts.any(|alert| alert["kind"] == "throttled" && alert[member] == name)
+            };
+            let are_both = is_throttled("group_id", &group) && is_throttled("queue", queue.name());
+            are_both.then_some(()).ok_or(listed)
+        },
+    )
     .await;
-    let path = format!("/api/consumers/{id}/position");
-    let (passed, refused) = send_burst(&entry, &path, 20.0).await;
-    assert!(passed >= 19 && !refused.is_empty(), "{passed}");
-    // The owner has its whole share left.
-    let (passed, _) = send_burst(&owner, &path, 20.0).await;
-    assert!(passed >= 15, "{passed}");
+    client.delete(&id).await.expect(204);
 }
 
 #[tokio::test]

@@ -3,16 +3,20 @@
 //! ```text
 //! every_route.rs     each route of both ports, asked by everybody
 //! filters.rs         roles that allow only some records of a topic, and tickets
+//! session_ids.rs     each principal has its own ids, and operators see the full ones
+//! placeholders.rs    one role gives each team its own names
 //! session_owners.rs  sessions belong to the principal that created them
 //! sessions.rs        the rules of a running cluster change, and the limit of sessions
 //! migration.rs       access control is turned on while there are sessions
 //! queues.rs          who may work on a queue, view it and manage it
 //! lost_rights.rs     the in-flight messages of a principal that loses a right
 //! visibility.rs      what principals learn about themselves, topics, queues and lost requests
+//! teams.rs           a principal looks after its own groups on the client port
 //! modes.rs           off, observe and enforce, and where a node says which of them it is
 //! cluster.rs         requests that are forwarded, and nodes with different rules
 //! request_forms.rs   the way in which a request is written changes no right
 //! limits.rs          limits of requests and bytes per second
+//! usage.rs           what principals do is counted, and alerts name them
 //! fair_shares.rs     one client cannot use up what all share
 //! kafka_clients.rs   principals that Kafka sees under their own names
 //! kafka_quotas.rs    what happens when Kafka delays them by a quota
@@ -31,10 +35,14 @@ mod limits;
 mod lost_rights;
 mod migration;
 mod modes;
+mod placeholders;
 mod queues;
 mod request_forms;
+mod session_ids;
 mod session_owners;
 mod sessions;
+mod teams;
+mod usage;
 mod visibility;
 
 use std::time::Duration;

@@ -71,6 +71,7 @@ async fn rules_that_are_only_observed_refuse_nothing_until_they_are_enforced() {
         .await
         .expect_problem(404, "consumer_not_found");
     billing.position(&id).await.expect(200);
+    let created_under_rules = subscribe(&billing, &billing_session(&topic)).await;
     let operator = access.client("operator", &node.admin());
     let metrics = operator.call(Method::GET, "/metrics", ()).await.expect(200);
     let enforced = "sluice_access_control{mode=\"enforce\"} 1";
@@ -79,4 +80,11 @@ async fn rules_that_are_only_observed_refuse_nothing_until_they_are_enforced() {
         "{}",
         metrics.text
     );
+
+    access.replace_rules(&observed).unwrap();
+    eventually(DEADLINE, "the rules are observed again", async || {
+        shop.call(Method::GET, &messages, ()).await.status() == Some(200)
+    })
+    .await;
+    billing.position(&created_under_rules).await.expect(200);
 }

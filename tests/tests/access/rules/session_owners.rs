@@ -25,31 +25,6 @@ async fn requests_of_another_principal_do_not_keep_a_session_alive() {
     .await;
 }
 
-#[tokio::test]
-async fn an_id_that_another_principal_uses_is_taken_and_nothing_more_is_said() {
-    let node = NodeWithRules::shared().await;
-    let topic = create_topic("billing", 0).await;
-    let billing = node.client("billing");
-    let twin = node.client("twin");
-    let mut body = billing_session(&topic);
-    body["consumer_id"] = json!(unique("taken"));
-    let id = subscribe(&billing, &body).await;
-    assert_eq!(subscribe(&billing, &body).await, id);
-
-    let of_another = twin.subscribe(&body).await;
-    let of_another = of_another.expect_problem(409, "consumer_exists");
-    let mut in_other_group = billing_session(&topic);
-    in_other_group["consumer_id"] = json!(id);
-    let own = billing.subscribe(&in_other_group).await;
-    let own = own.expect_problem(409, "consumer_exists");
-    assert_eq!(of_another.text, own.text);
-    assert_eq!(
-        listed(node, &body["group_id"]).await["principal"],
-        "billing"
-    );
-    billing.delete(&id).await.expect(204);
-}
-
 /// Returns the only session of a group, as the admin port lists it.
 async fn listed(node: &NodeWithRules, group: &Value) -> Value {
     let query = [("group_id", group.as_str().unwrap())];

@@ -209,7 +209,7 @@ async fn simultaneous_subscribes_never_exceed_the_limit_of_a_principal() {
         .partition(|result| result.status() == Some(200));
     assert_eq!(created.len(), LIMIT);
     for refused in refused {
-        let refused = refused.expect_problem(429, "too_many_sessions");
+        let refused = refused.expect_problem(429, "session_limit_reached");
         assert_eq!(refused["limit"], LIMIT);
         assert_eq!(refused["principal"], "billing");
     }
@@ -217,7 +217,7 @@ async fn simultaneous_subscribes_never_exceed_the_limit_of_a_principal() {
     let call = json!({"topic": fixture.topic, "group_id": unique("g"), "timeout": 0});
     let client = fixture.client(1, BILLING);
     let one_call = client.call(Method::POST, "/consume", call).await;
-    one_call.expect_problem(429, "too_many_sessions");
+    one_call.expect_problem(429, "session_limit_reached");
 
     let options = json!({"group_id": unique("g")});
     fixture.subscribe(0, SHOP, &options).await.expect(200);

@@ -1,13 +1,17 @@
 //! Tests what a busy node refuses, and what it still does.
 
+use std::time::Duration;
+
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{
     ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, TestQueue, TestTopic, eventually,
+    unique,
 };
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, interval};
 
 use super::{USE_ONE_PROCESSOR, metric_sum};
 use crate::failover::DEADLINE;
@@ -130,6 +134,8 @@ async fn a_busy_node_refuses_the_cause_and_still_finishes_work() {
     assert!(metric_sum(&node, writes).await > 0);
     let cause = format!("write requests for the topic {}", written.name());
     node.wait_for_log(&cause).await;
+    let cluster = node.admin().call(Method::GET, "/api/cluster", ()).await;
+    assert_eq!(cluster.expect(200)["nodes"][0]["state"], "busy");
     eventually(DEADLINE, "the node has the alert", async || {
         let alerts = node.admin().call(Method::GET, "/api/alerts", ()).await;
         alerts.expect(200).text.contains("node_busy")
@@ -172,4 +178,39 @@ async fn nothing_is_written_for_clients_that_left_during_a_stall() {
     node.wait_exit(DEADLINE).await.unwrap();
     let stored = topic.kafka().read_all(topic.name()).await.unwrap();
     assert_eq!(stored.len(), 1 + CLIENTS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "on a busy machine, the node is right to refuse: make soak"]
+async fn an_idle_node_refuses_no_write_to_many_distant_partitions() {
+    const WRITES_PER_SECOND: u32 = 100;
+    const WRITES: u32 = 30 * WRITES_PER_SECOND;
+    let kafka = TestKafka::builder().through_proxy().start().await;
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 50).await.unwrap();
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
+    let client = node.client();
+    let write = |number: u32| {
+        let client = client.clone();
+        let topic = topic.clone();
+        let record = |index| json!({"key": format!("{number}-{index}"), "value": 1});
+        let body = json!({"records": Vec::from_iter((0..10).map(record))});
+        async move {
+            let response = client.produce(&topic, &[], body).await.expect(200);
+            assert!(response.json["failed"].is_null(), "{}", response.text);
+        }
+    };
+    let proxy = kafka.brokers()[0].proxy().unwrap();
+    proxy.delay(Direction::Both, Duration::from_millis(50));
+    write(0).await;
+
+    // The rate does not depend on the responses.
+    let mut ticks = interval(Duration::from_secs(1) / WRITES_PER_SECOND);
+    let mut writes = JoinSet::new();
+    for number in 1..=WRITES {
+        ticks.tick().await;
+        writes.spawn(write(number));
+    }
+    writes.join_all().await;
 }

@@ -170,6 +170,26 @@ async fn what_is_not_allowed_is_refused_before_the_queue_exists() {
 }
 
 #[tokio::test]
+async fn push_has_the_rights_from_the_claims_of_the_token_that_configured_it() {
+    let issuer = sluice_tests::TestTokenIssuer::start().await.unwrap();
+    let rules = format!(
+        "[issuer.corp]\nurl = '{}'\naudience = 'sluice'\n\
+         [principal.'corp/*']\nroles = ['team']\n\
+         [role.team]\nread = ['{{claim.topic}}']\nwrite = ['*']\ngroups = ['*']\n\
+         manage_queues = ['*']\npush_queues = ['{{claim.queue}}']\n",
+        issuer.url()
+    );
+    let access = AccessFile::create(&[], &rules).unwrap();
+    let mut setup = Setup::start(TestNode::builder().access(&access), accepting()).await;
+    let claims = json!({"sub": "ci", "topic": setup.topic.name(), "queue": setup.queue.name()});
+    let client = setup.node.client().with_key(&issuer.token(claims));
+    setup.queue = setup.queue.through(&client);
+    setup.configure(5, json!({})).await;
+    setup.write("pushed", 1).await;
+    setup.wait_for_requests(200, 1).await;
+}
+
+#[tokio::test]
 async fn push_sends_nothing_while_it_is_paused_or_its_principal_lacks_a_right() {
     let rules = |read: &str| {
         let common = "write = ['*']\ngroups = ['*']\nmanage_queues = ['*']";

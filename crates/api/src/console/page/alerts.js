@@ -13,9 +13,9 @@ const HIDING = ['node_silent', 'not_measured', 'kafka_unreachable', 'no_quorum']
 
 export const useAlerts = filter => useData(withQuery('api/alerts', { ...filter, limit: 1000 }));
 
-function subject({ nodes, group_id, queue, consumer_id }) {
+function subject({ nodes, group_id, queue, consumer_id, principal }) {
   if (queue) return ['Queue ', to('queues', queue)];
-  if (group_id) return ['Group ', to('groups', group_id), consumer_id && [', session ', to('sessions', consumer_id)]];
+  if (group_id) return ['Group ', to('groups', group_id), principal && ` of ${principal}`, consumer_id && [', session ', to('sessions', consumer_id)]];
   return nodes.join(', ');
 }
 

@@ -1,6 +1,6 @@
 // The frame of the console: signing in, navigation, and the choice of the view.
 
-import { currentRoute, get, link, user } from './data.js';
+import { currentRoute, get, isTeam, link, user } from './data.js';
 import { Group, Groups } from './groups.js';
 import { Message } from './message.js';
 import { Events, Overview } from './overview.js';
@@ -12,6 +12,7 @@ import { NextRecords } from './repair.js';
 import { Runbook } from './runbook.js';
 import { Session, Sessions } from './sessions.js';
 import { Streams } from './streams.js';
+import { TeamOverview } from './team.js';
 import { Topic, Topics } from './topics.js';
 
 /** The view of each path, and that of the path with a name behind it. */
@@ -25,6 +26,9 @@ const VIEWS = new Map([
   ['events', [Events]],
   ['runbook', [Runbook, Runbook]],
 ]);
+
+/** The client port has no list of streams, and another overview. */
+const TEAM_VIEWS = new Map([...VIEWS].filter(([view]) => view !== 'streams')).set('overview', [TeamOverview]);
 
 const brand = () => html`<a class="brand" href="#/"><img src="console/icon.svg" alt="" />Sluice</a>`;
 
@@ -55,12 +59,13 @@ function Console() {
     scrollTo(0, 0);
     main.current.focus({ preventScroll: true });
   }, [route.view, route.name, route.query.topic, route.query.message]);
-  const [List, One] = VIEWS.get(route.view) ?? [Overview];
+  const views = isTeam() ? TEAM_VIEWS : VIEWS;
+  const [List, One] = views.get(route.view) ?? views.get('overview');
   const View = (route.name && One) || List;
   return html`
     <aside>
       ${brand()}
-      <nav>${[...VIEWS.keys()].map(
+      <nav>${[...views.keys()].map(
         view => html`
           <a href=${link(view)} aria-current=${view === route.view ? 'page' : null}>${icon(view)}${words(view)}</a>`,
       )}
@@ -84,7 +89,7 @@ function SignIn({ error }) {
       ${brand()}
       <h1>Sign in</h1>
       <label>API key or token<input name="key" type="password" autocomplete="off" required autofocus /></label>
-      <p class="faint">You need a role with <code>admin = "read"</code>. The credential is stored only for this browser tab.</p>
+      <p class="faint">On the admin port, you need a role with <code>admin = "read"</code>. The credential is stored only for this browser tab.</p>
       ${error && html`<p class="error" role="alert">${error}</p>`}
       <button class="primary">Sign in</button>
       <button type="button" class="quiet" onClick=${() => start({ key: null, credentials: 'same-origin' })}>

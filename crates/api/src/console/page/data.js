@@ -1,4 +1,4 @@
-// Asks the admin API, and keeps the state that is in the URL. Paths are relative to the page, so that it
+// Asks the API of the page's port, and keeps the state that is in the URL. Paths are relative to the page, so that it
 // also works behind a proxy that adds a prefix.
 
 import { useEffect, useState } from './preact.js';
@@ -7,9 +7,14 @@ import { useEffect, useState } from './preact.js';
 const READ_TIMEOUT = 8000;
 /** How long a request waits that lacked a right, in milliseconds. Each attempt is a line in the audit log. */
 const FORBIDDEN_INTERVAL = 60000;
+/** The shortest interval of a team's requests, in milliseconds. Many teams keep a page open, and the requests count in their limits. */
+const TEAM_INTERVAL = 5000;
 
 /** Who uses the page. `me` is the response of `GET /api/whoami`. */
 export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
+
+/** Whether the page is on the client port, which shows only what the user's rights cover, and has no requests about nodes. */
+export const isTeam = () => user.me?.port === 'client';
 
 /** `isProblem` says whether the error is a response from Sluice. */
 const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });
@@ -86,7 +91,7 @@ export function useData(path, interval = 2000, read = null) {
       isWanted = isBusy;
       if (isOver || isBusy || document.hidden) return;
       isBusy = true;
-      let pause = interval;
+      let pause = isTeam() ? Math.max(interval, TEAM_INTERVAL) : interval;
       const late = setTimeout(() => isOver || setState(old => ({ ...old, isStale: true })), 3000);
       try {
         const data = await (read ?? get)(path);

@@ -3,9 +3,9 @@
 import { Alerts, alertBadge, Backlog, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
 import { CreateQueue } from './moving.js';
-import { ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, to, topicLinks } from './parts.js';
+import { Action, ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
-import { MoveGroup, nextRecordColumn } from './repair.js';
+import { nextRecordColumn, ResetOffsets } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
 
 const measured = at => html`<span class="faint note">${at ? html`Measured ${ago(at)}` : 'Asking Kafka…'}</span>`;
@@ -22,28 +22,40 @@ function NativeGroups({ search }) {
     <//>`;
 }
 
+/** `alerts` is a result of `useAlerts`. */
+export function GroupTable({ groups, alerts, empty }) {
+  const state = it => alertBadge(alerts, 'group_id', it.group_id, it.lag_records != null && (it.sessions ? badge('good', 'Healthy') : badge('plain', 'Idle')));
+  return html`<${Table} rows=${groups} rowKey=${it => it.group_id} empty=${empty} columns=${[
+    ['Group', it => to('groups', it.group_id), 'name'],
+    ['State', state, 'wide'],
+    ['Topics', it => topicLinks(it.topics), 'wide cut'],
+    ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n'],
+    ['Lag', it => number(it.lag_records), 'n'],
+    ['Behind', behind, 'n wide'],
+  ]} />`;
+}
+
 export function Groups({ query }) {
   const list = useData(withQuery('api/groups', { search: query.search, page: query.page, limit: PAGE_SIZE }));
   const { groups = [], total = 0, measured_at } = list.data ?? {};
   const alerts = useAlerts();
-  const state = it => alertBadge(alerts, 'group_id', it.group_id, it.lag_records != null && (it.sessions ? badge('good', 'Healthy') : badge('plain', 'Idle')));
   return html`<${Page} title="Groups" sources=${[list]}>
     <div class="toolbar"><${Search} query=${query} label="Search group or topic" />${measured(measured_at)}</div>
     <${Card}>
-      <${Table} rows=${groups} rowKey=${it => it.group_id}
-        empty=${['No matching group has had a session in the last 6 hours. ', query.search && ['Ask Kafka for ', to('groups', query.search), '.']]}
-        columns=${[
-          ['Group', it => to('groups', it.group_id), 'name'],
-          ['State', state, 'wide'],
-          ['Topics', it => topicLinks(it.topics), 'wide cut'],
-          ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n'],
-          ['Lag', it => number(it.lag_records), 'n'],
-          ['Behind', behind, 'n wide'],
-        ]} />
+      <${GroupTable} groups=${groups} alerts=${alerts}
+        empty=${['No matching group has had a session in the last 6 hours. ', query.search && ['Ask Kafka for ', to('groups', query.search), '.']]} />
       <${Pager} total=${total} query=${query} />
     <//>
     <${NativeGroups} search=${query.search} />
   <//>`;
+}
+
+function DeleteGroup({ name, isHidden }) {
+  return html`
+    <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path="api/groups/${encodeURIComponent(name)}"
+      isHidden=${isHidden} done=${() => void location.assign(link('groups'))}>
+      <p>Its offsets will be lost. If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
+    <//>`;
 }
 
 export function Group({ name, query }) {
@@ -56,11 +68,13 @@ export function Group({ name, query }) {
   const lag = isKnown ? partitions.reduce((sum, it) => sum + it.lag_records, 0) : null;
   const alerts = useAlerts({ group_id: name });
   const topics = [...new Set(partitions.map(it => it.topic))];
-  const move = topics.length > 0 && html`<${MoveGroup} group=${name} topics=${topics} />`;
+  const reset = topics.length > 0 && html`<${ResetOffsets} group=${name} topics=${topics} />`;
   const queues = useData('api/queues', 10000).data?.queues;
   const canTakeOver = topics.length > 0 && queues?.every(listed => listed.queue !== name);
   const takeOver = canTakeOver && html`<${CreateQueue} queues=${queues} group=${name} topics=${topics} />`;
-  return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${[takeOver, move]}>
+  const isEmpty = members?.length === 0 && sessions.data?.total === 0;
+  const remove = html`<${DeleteGroup} name=${name} isHidden=${!isEmpty || !canTakeOver} />`;
+  return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${[takeOver, reset, remove]}>
     <${Alerts} source=${alerts} />
     <${Facts} large facts=${{
       Lag: number(lag),
@@ -75,7 +89,7 @@ export function Group({ name, query }) {
         <${Table} rows=${members} empty="The group has no members." columns=${[
           ['Member', member, 'name'],
           ['Kind', it => (it.consumer_id ? badge('info', 'Session') : badge('plain', 'Native client'))],
-          ['Host', it => it.host.replace(/^\//, ''), 'wide'],
+          ['Host', it => text(it.host.replace(/^\//, '') || null), 'wide'],
           ['Partitions', it => number(Object.values(it.assignment).flat().length), 'n'],
         ]} />
       <//>`

@@ -1,6 +1,6 @@
 // Moves work: from a consumer group to a queue, back again, and from one node to another.
 
-import { link, sendOnce, useData } from './data.js';
+import { isTeam, link, sendOnce, useData } from './data.js';
 import { Action, count, duration, messageLink, useFields, words } from './parts.js';
 import { html, useState } from './preact.js';
 
@@ -83,7 +83,7 @@ export function HandOver({ name, queue }) {
 
 export function MoveQueue({ queue }) {
   const { values, field } = useFields({});
-  const nodes = useData('api/cluster', 10000).data?.nodes ?? [];
+  const nodes = useData(isTeam() ? null : 'api/cluster', 10000).data?.nodes ?? [];
   const targets = nodes.filter(node => node.state === 'alive' && node.name !== queue.node).map(node => node.name);
   const target = targets.includes(values.node) ? values.node : targets[0];
   return html`

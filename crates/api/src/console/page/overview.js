@@ -1,12 +1,14 @@
 // The overview of the cluster, and the list of its events.
 
 import { Alerts, Backlog, useAlerts } from './alerts.js';
-import { link, useData, withQuery } from './data.js';
+import { isTeam, link, useData, withQuery } from './data.js';
 import { Action, badge, Card, Chart, Chip, count, Notice, number, Page, Search, Table, Timeline, text, words } from './parts.js';
 import { html } from './preact.js';
 import { BusiestQueues } from './queues.js';
+import { Usage } from './usage.js';
 
 const FAILOVERS = 'node_dead,node_left,node_draining,node_excluded,taken_over,fenced,failed,expired';
+const NODE_TONES = { alive: 'good', busy: 'warn', draining: 'info', excluded: 'bad', dead: 'bad' };
 
 function Health({ source, nodes }) {
   if (!source.data || source.isStale || source.data.alerts.some(it => it.severity !== 'info' || it.kind === 'not_measured')) return null;
@@ -18,6 +20,8 @@ function Health({ source, nodes }) {
 
 function nodeAction({ name, state, sessions }, nodes) {
   const path = `api/cluster/nodes/${name}`;
+  // A drain would give its load to the other nodes.
+  if (state === 'busy') return html`<a class="button" href=${link('runbook', 'node_busy')}>Runbook</a>`;
   if (state === 'draining') {
     return html`<${Action} key="undrain" label="Undrain" question="End the drain of ${name}?" path="${path}/undrain">
       <p>The node will accept sessions again.</p>
@@ -35,8 +39,7 @@ function nodeAction({ name, state, sessions }, nodes) {
 
 function Nodes({ nodes }) {
   const most = Math.max(1, ...nodes.map(node => node.sessions));
-  const state = node =>
-    node.left ? badge('plain', 'Left') : badge({ alive: 'good', draining: 'info', excluded: 'bad', dead: 'bad' }[node.state], words(node.state));
+  const state = node => (node.left ? badge('plain', 'Left') : badge(NODE_TONES[node.state], words(node.state)));
   return html`<${Table} rows=${nodes} rowKey=${node => node.name} empty="This node has not joined a cluster yet." columns=${[
     ['Node', node => html`<a href=${link('sessions', null, { node: node.name })}>${node.name}</a>`, 'name'],
     ['State', state],
@@ -77,6 +80,7 @@ export function Overview() {
       <${Backlog} title="Lag of groups" unit="records" />
       <${Chart} title="Refused requests" unit="/s" samples=${samples} value=${errors} tone="bad" />
     </div>
+    <${Usage} />
     <${BusiestQueues} alerts=${alerts} />
     <div class="columns">
       <div class="view">
@@ -104,12 +108,13 @@ const KINDS = {
 export function Events({ query }) {
   const { kind, consumer_id, group_id, queue } = query;
   const events = useData(withQuery('api/events', { kind, consumer_id, group_id, queue, limit: 200 }));
+  const filters = Object.entries(KINDS).filter(([label]) => !isTeam() || label !== 'Nodes');
   return html`<${Page} title="Events" sources=${[events]}>
     <div class="toolbar">
       <${Search} query=${query} name="consumer_id" label="Consumer id" />
       <${Search} query=${query} name="group_id" label="Group" />
       <${Search} query=${query} name="queue" label="Queue" />
-      ${Object.entries(KINDS).map(([label, kinds]) => html`<${Chip} query=${query} name="kind" value=${kinds}>${label}<//>`)}
+      ${filters.map(([label, kinds]) => html`<${Chip} query=${query} name="kind" value=${kinds}>${label}<//>`)}
     </div>
     <${Card}><${Timeline} named events=${events.data?.events ?? []} empty="No event matches." /><//>
   <//>`;

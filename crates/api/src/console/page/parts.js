@@ -1,6 +1,6 @@
 // The parts of which all views are made.
 
-import { curl, link, sendOnce, setQuery, user } from './data.js';
+import { curl, isTeam, link, sendOnce, setQuery, user } from './data.js';
 import { html, useEffect, useRef, useState } from './preact.js';
 
 export const PAGE_SIZE = 50;
@@ -234,7 +234,8 @@ export function Action({ label, question, method = 'POST', path, body, done, dan
     }
     document.dispatchEvent(new Event('changed'));
   };
-  const isAllowed = user.me.admin === 'write' || user.me.access !== 'enforce';
+  // On the client port, the rights depend on the group or the queue, and an error names those that are missing.
+  const isAllowed = isTeam() || user.me.admin === 'write' || user.me.access !== 'enforce';
   return html`
     <button hidden=${isHidden} class=${danger ? 'danger' : ''} disabled=${!isAllowed} title=${isAllowed ? '' : 'This needs admin = "write"'}
       onClick=${show}>${label}</button>
@@ -318,11 +319,13 @@ const EVENT_TONES = {
   queue_paused: 'warn',
   queue_purged: 'warn',
   queue_deleted: 'warn',
+  group_deleted: 'warn',
 };
 
-function eventSubject({ consumer_id, queue, node }) {
+function eventSubject({ consumer_id, group_id, queue, node }) {
   if (consumer_id) return to('sessions', consumer_id);
-  return queue ? to('queues', queue) : node;
+  if (queue) return to('queues', queue);
+  return group_id ?? node;
 }
 
 /** Shows events, the newest first. With `named`, each names its session, queue or node. */

@@ -1,4 +1,4 @@
-// Moves a group: past the record at which it is stuck, or to an offset or a time.
+// Resets the offsets of a group: past the record at which it is stuck, or to an offset or a time.
 
 import { Alerts, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
@@ -9,9 +9,9 @@ import { fromOffset, heldBack, Records, topicPath, useRecords } from './topics.j
 const MAX_RECORDS = 50;
 
 const groupPath = group => `api/groups/${encodeURIComponent(group)}`;
-const sum = (moves, field) => moves.reduce((all, it) => all + it[field], 0);
-const byPartition = (moves, field) => ({ [moves[0].topic]: Object.fromEntries(moves.map(it => [it.partition, it[field]])) });
-const effect = moves => `${count(sum(moves, 'skipped'), 'record')} skipped, ${number(sum(moves, 'repeated'))} repeated`;
+const sum = (resets, field) => resets.reduce((all, it) => all + it[field], 0);
+const byPartition = (resets, field) => ({ [resets[0].topic]: Object.fromEntries(resets.map(it => [it.partition, it[field]])) });
+const effect = resets => `${count(sum(resets, 'skipped'), 'record')} skipped, ${number(sum(resets, 'repeated'))} repeated`;
 
 const nextRecord = (group, { topic, partition }, label) => html`<a href=${link('groups', group, { topic, partition: String(partition) })}>${label}</a>`;
 
@@ -21,14 +21,14 @@ export const nextRecordColumn = group => ['', it => it.lag_records !== 0 && next
 /** Returns the sentence of an alert or a diagnosis, and a link to the record that it blames. */
 export const sentence = ({ detail, failed_record }, group) => [detail, failed_record && [' ', nextRecord(group, failed_record, 'Show the record')]];
 
-/** Describes the response to a move. Unless the move is complete, that is an error. */
+/** Describes the response to a reset. Unless the reset is complete, that is an error. */
 function outcome({ complete, error, partitions }) {
-  if (complete) return `The group has moved: ${effect(partitions)}.`;
+  if (complete) return `The offsets are reset: ${effect(partitions)}.`;
   const results = {
-    moved: 'Moved',
+    reset: 'Reset',
     outdated: 'Left as they are, because the group has moved on',
-    not_moved: 'Not moved',
-    unknown: 'May have moved, so check the offsets before you try again',
+    not_reset: 'Not reset',
+    unknown: 'May have been reset, so check the offsets before you try again',
   };
   const lists = Object.entries(results).map(([result, label]) => {
     const numbers = partitions.filter(it => it.result === result).map(it => it.partition);
@@ -37,19 +37,19 @@ function outcome({ complete, error, partitions }) {
   throw new Error([...lists, error].filter(Boolean).join(' '));
 }
 
-/** Shows what a move would do, and reports these moves. Its `key` must change with its `path`. */
+/** Shows what a reset would do, and reports these resets. Its `key` must change with its `path`. */
 function Preview({ path, report }) {
   const { data, error } = useData(path);
-  const moves = error ? null : data?.partitions;
+  const resets = error ? null : data?.partitions;
   useLayoutEffect(() => {
-    report(moves);
+    report(resets);
     return () => report(null);
-  }, [moves]);
+  }, [resets]);
   if (error) return html`<p class="error" role="alert">${error.message}</p>`;
-  if (!moves) return html`<p class="faint">Loading the preview…</p>`;
+  if (!resets) return html`<p class="faint">Loading the preview…</p>`;
   return html`
     <div class="card preview">
-      <${Table} rows=${moves} columns=${[
+      <${Table} rows=${resets} columns=${[
         ['Partition', it => it.partition],
         ['From', it => number(it.from), 'n'],
         ['To', it => number(it.to), 'n'],
@@ -57,29 +57,29 @@ function Preview({ path, report }) {
         ['Repeated', it => number(it.repeated || null), 'n'],
       ]} />
     </div>
-    <p><strong>${effect(moves)}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
+    <p><strong>${effect(resets)}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
     <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
 }
 
 /** Sends the offsets that the preview has shown. With `isSkip`, only forwards, and only from where the group was. */
-function Move({ group, query, isSkip, children, ...action }) {
-  const [moves, report] = useState(null);
-  const path = `${groupPath(group)}/seek`;
+function Reset({ group, query, isSkip, children, ...action }) {
+  const [resets, report] = useState(null);
+  const path = `${groupPath(group)}/reset-offsets`;
   const preview = query && withQuery(path, query);
-  const body = () => moves && { offsets: byPartition(moves, 'to'), from: isSkip ? byPartition(moves, 'from') : undefined };
+  const body = () => resets && { offsets: byPartition(resets, 'to'), from: isSkip ? byPartition(resets, 'from') : undefined };
   return html`
-    <${Action} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!moves || (isSkip && !moves[0].skipped)}>
+    <${Action} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!resets || (isSkip && !resets[0].skipped)}>
       ${children}
       ${preview && html`<${Preview} key=${preview} path=${preview} report=${report} />`}
     <//>`;
 }
 
-export function MoveGroup({ group, topics }) {
+export function ResetOffsets({ group, topics }) {
   const { values, field } = useFields({ kind: 'time' });
   const { topic = topics[0], partition, kind, time, offset } = values;
   const target = kind === 'offset' ? { offset } : { to: kind === 'time' ? time && new Date(time).toJSON() : kind };
   return html`
-    <${Move} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Move group" question="Move the group ${group}?">
+    <${Reset} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Reset offsets" question="Reset the offsets of ${group}?">
       <div class="fields">
         <label>Topic<select ...${field('topic')} value=${topic}>${topics.map(it => html`<option value=${it}>${it}</option>`)}</select></label>
         <label>Partition<input ...${field('partition')} type="number" min="0" placeholder="All" /></label>
@@ -112,18 +112,18 @@ export function NextRecords({ name, query: { topic, partition } }) {
     record === records[0] &&
     (!blamed || isBlamed(record)) &&
     html`
-      <${Move} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
+      <${Reset} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
         label="Skip" question="Skip the record at offset ${record.offset}?">
         ${!blamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
         <p>The group ${name} will continue with the next record. This one stays in ${topic} for other groups.</p>
       <//>`;
-  return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${MoveGroup} group=${name} topics=${[topic]} />`}>
+  return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${ResetOffsets} group=${name} topics=${[topic]} />`}>
     <${Alerts} source=${alerts} />
     ${
       isHere(blamed) &&
       records[0]?.offset < blamed.offset &&
       html`<${Notice} tone="warn" title="The records before offset ${blamed.offset} are not committed.">
-        Moving the group past it would drop them too. Have the client commit them first.
+        Skipping it would drop them too. Have the client commit them first.
       <//>`
     }
     <${Facts} facts=${{ Group: to('groups', name), Partition: [to('topics', topic), ` / ${partition}`], 'Committed offset': number(at?.committed) }} />

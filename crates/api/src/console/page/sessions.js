@@ -23,7 +23,7 @@ import {
   words,
 } from './parts.js';
 import { html } from './preact.js';
-import { MoveGroup, nextRecordColumn, sentence } from './repair.js';
+import { nextRecordColumn, ResetOffsets, sentence } from './repair.js';
 
 /** How each `cause` of the API is shown, the most serious first. The runbook has a section for each. */
 const CAUSES = {
@@ -32,6 +32,7 @@ const CAUSES = {
   shared_id: { label: 'Shared id', tone: 'bad' },
   crash_loop: { label: 'Crash loop', tone: 'bad' },
   joining: { label: 'Joining', tone: 'warn' },
+  throttled: { label: 'Throttled', tone: 'warn' },
   not_polling: { label: 'Not polling', tone: 'warn' },
   hanging: { label: 'Hanging', tone: 'warn' },
   not_committing: { label: 'Not committing', tone: 'warn' },
@@ -140,13 +141,13 @@ function Partitions({ group, partitions }) {
 
 export function Session({ name }) {
   const path = `api/consumers/${encodeURIComponent(name)}`;
-  const session = useData(path, 1000);
+  const session = useData(`${path}/details`, 1000);
   const { consumer, partitions, requests, events } = session.data ?? {};
   const live = consumer?.live;
   const end =
     consumer &&
     html`
-      <${MoveGroup} group=${consumer.group_id} topics=${[...new Set([...partitions.map(it => it.topic), ...consumer.topics])]} />
+      <${ResetOffsets} group=${consumer.group_id} topics=${[...new Set([...partitions.map(it => it.topic), ...consumer.topics])]} />
       <${Action} danger label="End session" question="End the session ${name}?" path="${path}/end">
         <p>It leaves the group ${consumer.group_id}, and other members get its partitions. Its client gets 404, and can subscribe again.</p>
       <//>`;

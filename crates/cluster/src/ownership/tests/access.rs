@@ -30,10 +30,7 @@ fn rules(billing: &str) -> String {
 }
 
 fn principal(name: &str) -> Principal {
-    Principal {
-        name: name.parse().unwrap(),
-        roles: Vec::new(),
-    }
+    Principal::named(name.parse().unwrap())
 }
 
 /// Returns a request of a principal with these rights.

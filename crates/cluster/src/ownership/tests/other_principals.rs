@@ -96,6 +96,21 @@ async fn without_enforced_rules_the_session_of_a_principal_goes_on_for_everybody
     assert_eq!(node.host.openings(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_session_from_before_the_rules_were_enforced_keeps_its_id_only_for_its_principal() {
+    let node = node();
+    let full_id = |request: &RoutedRequest| node.ownership.full_id(id(), request.caller());
+    let of_principal = |name: &str| id().with_principal(&name.parse().unwrap());
+    let billing = request_of("billing");
+    assert_eq!(full_id(&FROM_CLIENT), id());
+    assert_eq!(full_id(&billing), of_principal("billing"));
+
+    let subscribing = subscribe_as(node.ownership.clone(), billing.clone());
+    assert_eq!(subscribing.await.unwrap().consumer_id, id());
+    assert_eq!(full_id(&billing), id());
+    assert_eq!(full_id(&request_of("shop")), of_principal("shop"));
+}
+
 /// Otherwise, others could use up the quota of the principal in Kafka.
 #[tokio::test(start_paused = true)]
 async fn a_shared_session_with_the_name_of_a_principal_exists_only_for_this_principal() {

@@ -247,7 +247,8 @@ impl Transactions {
 /// Serialized records, and their bytes in the budget.
 pub(super) struct SerializedRecords {
     pub(super) all: Vec<TransactionRecord>,
-    bytes: u64,
+    /// The bytes of keys, values and headers, for each topic of the request.
+    bytes_by_topic: Vec<u64>,
     _charge: Reservation,
 }
 
@@ -257,7 +258,7 @@ fn serialize(
     charge: Reservation,
 ) -> Result<SerializedRecords, Error> {
     let mut all = Vec::with_capacity(request.order.len());
-    let mut bytes = 0;
+    let mut bytes_by_topic = vec![0; request.topics.len()];
     for (index, &(of_topic, in_topic)) in request.order.iter().enumerate() {
         let topic = &request.topics[of_topic].topic;
         let (serializer, records, refused) = &mut converted[of_topic];
@@ -269,7 +270,7 @@ fn serialize(
             topic: topic.clone(),
             error: Box::new(error),
         })?;
-        bytes += record_bytes as u64;
+        bytes_by_topic[of_topic] += record_bytes as u64;
         all.push(TransactionRecord {
             topic: topic.clone(),
             key: parts.key.map(Into::into),
@@ -281,7 +282,7 @@ fn serialize(
     }
     Ok(SerializedRecords {
         all,
-        bytes,
+        bytes_by_topic,
         _charge: charge,
     })
 }
@@ -301,6 +302,11 @@ pub struct PreparedTransaction {
 impl PreparedTransaction {
     pub fn has_records(&self) -> bool {
         !self.records.all.is_empty()
+    }
+
+    /// Returns the bytes of keys, values and headers, for each topic in the order of the request.
+    pub fn bytes_by_topic(&self) -> &[u64] {
+        &self.records.bytes_by_topic
     }
 
     /// Writes the records with an id of `node`, all or none. Returns where they are.
@@ -378,6 +384,7 @@ impl PreparedTransaction {
         seconds.observe(started_at.elapsed().as_secs_f64());
         let producers = &self.transactions.shared().metrics;
         producers.records.inc_by(self.records.all.len() as u64);
-        producers.record_bytes.inc_by(self.records.bytes);
+        let bytes = self.bytes_by_topic().iter().sum();
+        producers.record_bytes.inc_by(bytes);
     }
 }

@@ -1,4 +1,4 @@
-//! Decides who can commit for a group that an operator moves.
+//! Decides who can commit for a group whose offsets are reset.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Holders {
     /// for a native member.
     ///
     /// # Errors
-    /// Why a partition cannot be moved as long as the group has these members, as a text for operators.
+    /// Why a partition cannot be reset as long as the group has these members, as a text for operators.
     pub fn find(
         registry: &RegistryHandle,
         group: &GroupId,
@@ -56,16 +56,16 @@ impl Holders {
         group: &GroupId,
         left: &mut Partitions,
     ) -> Result<(), String> {
+        let sessions = registry.sessions_by_instance_id(group);
         let mut natives = Vec::new();
         for member in members {
             let held = left.take(&member.partitions);
-            let id = member.instance_id.as_ref().and_then(|it| it.parse().ok());
-            match id.and_then(|id| registry.lookup(&id)) {
+            match member.instance_id.as_ref().and_then(|it| sessions.get(it)) {
                 _ if held.is_empty() => {}
-                Some(session) if session.spec.group_id == *group => {
-                    self.sessions.insert(session.id.clone(), held);
+                Some(session) => {
+                    self.sessions.insert(session.clone(), held);
                 }
-                _ => {
+                None => {
                     let host = member.host.trim_start_matches('/');
                     natives.push(format!("{} at {host}", member.client_id));
                 }
@@ -73,7 +73,7 @@ impl Holders {
         }
         if !natives.is_empty() {
             return Err(format!(
-                "Native Kafka clients hold partitions that would be moved: {}. They would keep reading at their own positions, and overwrite the change. Stop them, move the group, and start them again.",
+                "Native Kafka clients hold partitions that would be reset: {}. They would keep reading at their own positions, and overwrite the change. Stop them, reset the offsets, and start them again.",
                 name_some(natives)
             ));
         }

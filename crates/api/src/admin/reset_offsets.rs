@@ -1,12 +1,14 @@
-//! Moves a consumer group to other offsets, and shows beforehand what that would do.
+//! Resets the offsets of a consumer group, and shows beforehand what that would do.
 
-use sluice_cluster::group_move::{self, MoveResult, MoveResults};
+use sluice_cluster::reset_offsets::{self, ResetResult, ResetResults};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{Error, SeekTarget};
+use sluice_raft::Session;
 use sluice_types::Offsets;
 use sluice_wire::by_partition::ByPartition;
 
 use super::groups::group_in_path;
+use super::scope::Scope;
 use crate::prelude::*;
 
 const ERRORS: &[Code] = &[
@@ -21,17 +23,17 @@ const ERRORS: &[Code] = &[
 const MAX_AUDITED: usize = 100;
 
 choice! {
-    /// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
-    /// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved, or a
-    /// late commit may undo its move; check the group's offset before you send the request again.
-    pub ApiMoveResult(MoveResult) as "MoveResult" {
-        Moved = "moved", Outdated = "outdated", NotMoved = "not_moved", Unknown = "unknown",
+    /// `reset`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
+    /// left there. `not_reset`: nothing has changed. `unknown`: the offset may have been reset, or a
+    /// late commit may undo the reset; check the group's offset before you send the request again.
+    pub ApiResetResult(ResetResult) as "ResetResult" {
+        Reset = "reset", Outdated = "outdated", NotReset = "not_reset", Unknown = "unknown",
     }
 }
 
-/// The move of a group in one partition.
+/// The reset of a group's offset in one partition.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub struct PartitionMove {
+pub struct PartitionReset {
     #[schema(value_type = ApiTopicName)]
     pub topic: TopicName,
     pub partition: i32,
@@ -40,19 +42,19 @@ pub struct PartitionMove {
     pub from: Offset,
     #[schema(value_type = i64)]
     pub to: Offset,
-    /// How many uncommitted records the move skips. Transaction markers and compacted records count
+    /// How many uncommitted records the reset skips. Transaction markers and compacted records count
     /// too.
     pub skipped: i64,
     /// How many committed records are delivered again, counted in the same way. Uncommitted records
     /// from `to` on also come again, and are not counted.
     pub repeated: i64,
-    pub result: ApiMoveResult,
+    pub result: ApiResetResult,
 }
 
-impl PartitionMove {
-    fn new(at: TopicPartition, from: Offset, to: Offset, result: MoveResult) -> Self {
+impl PartitionReset {
+    fn new(at: TopicPartition, from: Offset, to: Offset, result: ResetResult) -> Self {
         let distance = match result {
-            MoveResult::Outdated => 0,
+            ResetResult::Outdated => 0,
             _ => to.get() - from.get(),
         };
         Self {
@@ -62,23 +64,23 @@ impl PartitionMove {
             to,
             skipped: distance.max(0),
             repeated: (-distance).max(0),
-            result: ApiMoveResult(result),
+            result: ApiResetResult(result),
         }
     }
 }
 
 operation! {
-    /// Shows what moving a group in one topic would do. It changes nothing.
+    /// Shows what resetting a group's offsets in one topic would do. It changes nothing.
     ///
     /// It needs the rights for the group and to read the topic. If the group's members prevent the
-    /// move, the response is 409 `group_has_members`.
-    PREVIEW: GET "/api/groups/{group}/seek" => serve_here(preview),
+    /// reset, the response is 409 `group_has_members`.
+    PREVIEW: GET "/api/groups/{group}/reset-offsets" => serve_here(preview),
     errors: &[KAFKA_ERRORS, ERRORS, &[OffsetOutOfRange, UnsupportedByDevBroker]],
     query: PreviewQuery,
     openapi: {
-        operation_id = "previewGroupSeek",
+        operation_id = "previewResetOffsets",
         params(("group" = ApiGroupId, Path, description = "The group")),
-        responses((status = 200, description = "The move of each partition", body = GroupSeekPreview)),
+        responses((status = 200, description = "The reset of each partition", body = ResetOffsetsPreview)),
     }
 }
 
@@ -125,11 +127,11 @@ impl Destination {
     }
 }
 
-/// What moving a group would do.
+/// What resetting a group's offsets would do.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 2, "skipped": 0, "repeated": 5, "result": "not_moved"}]}))]
-pub struct GroupSeekPreview {
-    pub partitions: Vec<PartitionMove>,
+#[schema(example = json!({"partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 2, "skipped": 0, "repeated": 5, "result": "not_reset"}]}))]
+pub struct ResetOffsetsPreview {
+    pub partitions: Vec<PartitionReset>,
 }
 
 struct Preview(GroupId, PreviewQuery, SeekTarget);
@@ -187,7 +189,7 @@ async fn require_group(
         return Ok(());
     };
     // A topic that does not exist has its own error.
-    group_move::partitions_of(&admin, [*topic]).await?;
+    reset_offsets::partitions_of(&admin, [*topic]).await?;
     let detail = format!(
         "No consumer group {group} has read {topic}. To give it its first offsets there, set create."
     );
@@ -196,6 +198,7 @@ async fn require_group(
 
 async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Problem> {
     let Preview(group, query, target) = input;
+    let scope = Scope::of(request)?;
     let admin = request.admin();
     if !query.create.is_some_and(|it| it.0) {
         require_group(request, &group, [&query.topic.0]).await?;
@@ -205,100 +208,102 @@ async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Prob
         Some(PartitionInQuery(partition)) => {
             Partitions::from_iter([TopicPartition { topic, partition }])
         }
-        None => group_move::partitions_of(&admin, [&topic]).await?,
+        None => reset_offsets::partitions_of(&admin, [&topic]).await?,
     };
-    let logs = group_move::log_bounds(&admin, &partitions).await?;
-    let mover = request.group_mover(&group);
-    mover.find_holders::<Problem>(&partitions).await?;
+    let logs = reset_offsets::log_bounds(&admin, &partitions).await?;
+    let sees_session = |session: &Session| scope.sees_session(session);
+    let resetter = request.offset_resetter(&group, &sees_session);
+    resetter.find_holders::<Problem>(&partitions).await?;
     let targets = match target {
         SeekTarget::Earliest => logs.map(|_, log| log.first),
         SeekTarget::Latest => logs.map(|_, log| log.end),
         SeekTarget::Offset(offset) => {
             let targets = logs.map(|_, _| offset);
-            group_move::require_within(&targets, &logs)?;
+            reset_offsets::require_within(&targets, &logs)?;
             targets
         }
         SeekTarget::Timestamp(time) => {
             let found = admin.offsets_at(partitions.clone(), time).await?;
-            // A group cannot be moved past an open transaction.
+            // An offset cannot be reset past an open transaction.
             require_all(found, &partitions)?
                 .map(|at, offset| logs.get(at).map_or(*offset, |log| log.end.min(*offset)))
         }
     };
     let commits = admin.committed(group.clone(), Some(partitions)).await?;
-    let moves = targets.iter().filter_map(|(at, to)| {
-        let from = group_move::position(commits.get(&at).map(|it| it.0), logs.get(&at)?);
-        Some(PartitionMove::new(at, from, *to, MoveResult::NotMoved))
+    let resets = targets.iter().filter_map(|(at, to)| {
+        let from = reset_offsets::position(commits.get(&at).map(|it| it.0), logs.get(&at)?);
+        Some(PartitionReset::new(at, from, *to, ResetResult::NotReset))
     });
-    Reply::json(&GroupSeekPreview {
-        partitions: moves.collect(),
+    Reply::json(&ResetOffsetsPreview {
+        partitions: resets.collect(),
     })
 }
 
 operation! {
-    /// Moves a group to other offsets, even while sessions are its members.
+    /// Resets the offsets of a group, even while sessions are its members.
     ///
     /// The sessions continue there, and their clients can no longer commit what they have received
     /// before. It needs the rights for the group and to read the topics. If members that are not
-    /// sessions hold one of the partitions, or several sessions do, nothing is moved, and the response
+    /// sessions hold one of the partitions, or several sessions do, nothing is reset, and the response
     /// is 409 `group_has_members`. Otherwise each partition has its own result: check `complete`.
     ///
-    /// To skip the record at offset 7, move from 7 to 8. With `from`, a forward move is safe to
+    /// To skip the record at offset 7, reset from 7 to 8. With `from`, a forward reset is safe to
     /// repeat. A repeated rewind applies again if the group is back at `from`.
-    SEEK: POST "/api/groups/{group}/seek" => serve_here(seek),
+    RESET: POST "/api/groups/{group}/reset-offsets" => serve_here(reset),
     effect: Write,
-    audit: SeekGroup,
+    audit: ResetOffsets,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, ERRORS, &[
         OffsetOutOfRange, InconsistentGroupProtocol, RebalanceInProgress, OutcomeUnknown,
     ]],
     openapi: {
-        operation_id = "seekGroup",
+        operation_id = "resetOffsets",
         params(("group" = ApiGroupId, Path, description = "The group")),
-        request_body = GroupSeekRequest,
-        responses((status = 200, description = "The result of each partition", body = GroupSeekResponse)),
+        request_body = ResetOffsetsRequest,
+        responses((status = 200, description = "The result of each partition", body = ResetOffsetsResponse)),
     }
 }
 
-/// Where to move a group.
+/// The new offsets of a group.
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({"offsets": {"orders": {"0": 8}}, "from": {"orders": {"0": 7}}}))]
-struct GroupSeekRequest {
+struct ResetOffsetsRequest {
     /// The offset of the next record to read, for 1 to 10,000 partitions of at most 1,000 topics.
     #[schema(value_type = ApiOffsets)]
     offsets: ByPartition<ApiOffset>,
-    /// These partitions of `offsets` are moved only if the group is at this offset.
+    /// These partitions of `offsets` are reset only if the group is at this offset.
     #[schema(value_type = Option<ApiOffsets>)]
     from: Option<ByPartition<ApiOffset>>,
     /// Whether the group may be new, or new to a topic; by default `false`.
     create: Option<bool>,
 }
 
-/// What moving a group has done.
+/// What resetting a group's offsets has done.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"complete": true, "error": null, "partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 8, "skipped": 1, "repeated": 0, "result": "moved"}]}))]
-#[schema(as = GroupSeekResult)]
-pub struct GroupSeekResponse {
-    /// Whether all partitions are `moved`.
+#[schema(example = json!({"complete": true, "error": null, "partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 8, "skipped": 1, "repeated": 0, "result": "reset"}]}))]
+#[schema(as = ResetOffsetsResult)]
+pub struct ResetOffsetsResponse {
+    /// Whether all partitions are `reset`.
     pub complete: bool,
-    /// Why partitions are `not_moved` or `unknown`; else `null`.
+    /// Why partitions are `not_reset` or `unknown`; else `null`.
     #[schema(required)]
     pub error: Option<String>,
-    pub partitions: Vec<PartitionMove>,
+    pub partitions: Vec<PartitionReset>,
 }
 
-struct GroupSeek {
+struct ResetOffsets {
     group: GroupId,
     targets: Offsets,
     from: Offsets,
     may_create: bool,
 }
 
-impl Input for GroupSeek {
+impl Input for ResetOffsets {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let group = group_in_path(request)?;
         let body = request.read_required_json().await?;
-        let body = Fields::<GroupSeekRequest>::from_body(body, request.query_errors()).parse()?;
+        let body =
+            Fields::<ResetOffsetsRequest>::from_body(body, request.query_errors()).parse()?;
         let plain = |offsets: ByPartition<ApiOffset>| offsets.0.map(|_, offset| offset.0);
         let targets = plain(body.offsets);
         let from = body.from.map(plain);
@@ -327,28 +332,32 @@ impl Input for GroupSeek {
     }
 }
 
-async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Problem> {
+async fn reset(request: &RequestContext, input: ResetOffsets) -> Result<Reply, Problem> {
+    let scope = Scope::of(request)?;
     if !input.may_create {
         require_group(request, &input.group, input.targets.topics().keys()).await?;
     }
-    let audit = |results: &MoveResults| {
-        let audited = moves(results, &input.targets).take(MAX_AUDITED);
-        request.note_moves(|| json!(Vec::from_iter(audited)));
+    let audit = |results: &ResetResults| {
+        let audited = resets(results, &input.targets).take(MAX_AUDITED);
+        request.note_resets(|| json!(Vec::from_iter(audited)));
     };
-    let mover = request.group_mover(&input.group);
-    let moving = mover.run::<Problem>(&input.targets, &input.from, &audit);
-    let (results, error) = moving.await?;
-    let partitions = Vec::from_iter(moves(&results, &input.targets));
-    Reply::json(&GroupSeekResponse {
-        complete: partitions.iter().all(|it| it.result.0 == MoveResult::Moved),
+    let sees_session = |session: &Session| scope.sees_session(session);
+    let resetter = request.offset_resetter(&input.group, &sees_session);
+    let resetting = resetter.run::<Problem>(&input.targets, &input.from, &audit);
+    let (results, error) = resetting.await?;
+    let partitions = Vec::from_iter(resets(&results, &input.targets));
+    Reply::json(&ResetOffsetsResponse {
+        complete: partitions
+            .iter()
+            .all(|it| it.result.0 == ResetResult::Reset),
         error: error.map(|it| it.detail.into_owned()),
         partitions,
     })
 }
 
-fn moves(results: &MoveResults, targets: &Offsets) -> impl Iterator<Item = PartitionMove> {
+fn resets(results: &ResetResults, targets: &Offsets) -> impl Iterator<Item = PartitionReset> {
     results.iter().filter_map(|(at, (from, result))| {
         let to = *targets.get(&at)?;
-        Some(PartitionMove::new(at, *from, to, *result))
+        Some(PartitionReset::new(at, *from, to, *result))
     })
 }

@@ -1,12 +1,12 @@
-//! Moves the committed offsets of a group. Kafka accepts a commit only from a member, or from
+//! Resets the committed offsets of a group. Kafka accepts a commit only from a member, or from
 //! anybody while the group has none.
 //!
 //! ```text
 //!   read the commits and the members ◄───────────────────────────────────────┐
 //!     ├─ the group is not at `from` ──► outdated                             │
 //!     ├─ a native member or several sessions hold the partition ──► refused  │
-//!     ├─ a session holds it ──► the session seeks, then commits ──► moved    │
-//!     ├─ the group is empty ──► this node commits ──► moved                  │
+//!     ├─ a session holds it ──► the session seeks, then commits ──► reset    │
+//!     ├─ the group is empty ──► this node commits ──► reset                  │
 //!     └─ the group rebalances, or one of these two has failed ───────────────┘
 //! ```
 //! The targets are offsets, not distances, so repeating an attempt skips nothing more.
@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use sluice_access_rules::needed_rights;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_kafka::{Error, Kafka, LostCommits};
-use sluice_raft::{Node, RegistryHandle};
+use sluice_raft::{Node, RegistryHandle, Session};
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
@@ -37,21 +38,21 @@ const ROUND_DELAY: Duration = Duration::from_millis(250);
 /// Each attempt can make a session deliver records again, so their number is limited.
 const MAX_FAILED_ROUNDS: usize = 3;
 
-/// The result of a move in one partition.
+/// The result of a reset in one partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum MoveResult {
-    Moved,
+pub enum ResetResult {
+    Reset,
     /// The group was not at the expected offset.
     Outdated,
-    NotMoved,
+    NotReset,
     Unknown,
 }
 
 /// Where the group was in each partition, and the result there.
-pub type MoveResults = PartitionMap<(Offset, MoveResult)>;
+pub type ResetResults = PartitionMap<(Offset, ResetResult)>;
 
 /// The caller's type of error. Only the caller knows the codes of other nodes' errors.
-pub trait MoveError: From<CallError> + From<Error> {
+pub trait ResetError: From<CallError> + From<Error> {
     fn group_has_members(detail: String) -> Self;
 
     fn applied(&self) -> Applied;
@@ -61,7 +62,7 @@ pub trait MoveError: From<CallError> + From<Error> {
 #[derive(Serialize, Deserialize)]
 pub struct LostCommitsQuery {
     group: GroupId,
-    /// The time since the move's last attempt began. Commits that were sent later follow the move.
+    /// The time since the reset's last attempt began. Commits that were sent later follow the reset.
     min_age: Duration,
 }
 
@@ -137,24 +138,26 @@ pub fn require_within(targets: &Offsets, logs: &PartitionMap<LogBounds>) -> Resu
     Ok(())
 }
 
-/// A consumer group, and what an operator's call needs to move it.
-pub struct GroupMover<'a, P> {
+/// A consumer group, and what a call needs to reset its offsets.
+pub struct OffsetResetter<'a, P> {
     pub group: &'a GroupId,
     pub call: Call<'a>,
     pub admin: Admin<'a>,
     pub operations: Operations<'a, P>,
     pub registry: &'a RegistryHandle,
     pub identity: &'a NodeIdentity,
+    /// Whether the caller may know of a session, and act on it.
+    pub sees_session: &'a dyn Fn(&Session) -> bool,
     /// `admin.late_commit_window`.
     pub late_commit_window: Duration,
 }
 
-impl<P: Peers> GroupMover<'_, P> {
+impl<P: Peers> OffsetResetter<'_, P> {
     /// Finds out who can commit in these partitions.
     ///
     /// # Errors
-    /// `group_has_members` if a partition cannot be moved as long as the group has these members.
-    pub async fn find_holders<E: MoveError>(&self, partitions: &Partitions) -> Result<Holders, E> {
+    /// `group_has_members` if a partition cannot be reset as long as the group has these members.
+    pub async fn find_holders<E: ResetError>(&self, partitions: &Partitions) -> Result<Holders, E> {
         let described = match self.admin.describe_groups(vec![self.group.clone()]).await {
             Ok(mut groups) => (groups.pop(), true),
             Err(Error::Unsupported(_)) => (None, false),
@@ -166,28 +169,41 @@ impl<P: Peers> GroupMover<'_, P> {
             let detail = "This is the group of a queue, which only shows its progress there. To deliver records again, start a replay of the queue. To skip a message, cancel it.";
             return Err(E::group_has_members(detail.to_owned()));
         }
+        if self.has_hidden_reader(partitions) {
+            let detail = "A session that you may not see reads this topic in the group: it also reads topics that you may not read, or has another Kafka user. Ask an operator, or wait until it has ended.";
+            return Err(E::group_has_members(detail.to_owned()));
+        }
         Holders::find(self.registry, self.group, described, partitions)
             .map_err(E::group_has_members)
     }
 
-    /// Moves the group to `targets`; in the partitions of `expected`, only from there. Returns the
+    fn has_hidden_reader(&self, partitions: &Partitions) -> bool {
+        let sessions = self.registry.list(Some(self.group), None, usize::MAX);
+        sessions.iter().any(|session| {
+            let topics = needed_rights(&session.spec, &session.mode).read;
+            let is_reset = |topic: &TopicName| partitions.topics().contains_key(topic);
+            topics.into_iter().any(is_reset) && !(self.sees_session)(session)
+        })
+    }
+
+    /// Resets the group's offsets to `targets`; in the partitions of `expected`, only from there. Returns the
     /// results, and the error that has stopped the other partitions. `audit` gets the results so far,
     /// because the future can be dropped.
     ///
     /// # Errors
-    /// If an offset is outside its log, the move is refused, or Kafka or a node fails. Nothing has
+    /// If an offset is outside its log, the reset is refused, or Kafka or a node fails. Nothing has
     /// changed then.
-    pub async fn run<E: MoveError>(
+    pub async fn run<E: ResetError>(
         &self,
         targets: &Offsets,
         expected: &Offsets,
-        audit: &dyn Fn(&MoveResults),
-    ) -> Result<(MoveResults, Option<E>), E> {
+        audit: &dyn Fn(&ResetResults),
+    ) -> Result<(ResetResults, Option<E>), E> {
         let pending = targets.partitions();
         let logs = log_bounds(&self.admin, &pending).await?;
         require_within(targets, &logs)?;
-        let mut moving = GroupMove {
-            mover: self,
+        let mut running = RunningReset {
+            resetter: self,
             targets,
             expected,
             audit,
@@ -196,19 +212,19 @@ impl<P: Peers> GroupMover<'_, P> {
             pending,
             attempted_at: Instant::now(),
         };
-        let ended = timeout_at(self.call.times.remote_deadline, moving.run_rounds::<E>()).await;
+        let ended = timeout_at(self.call.times.remote_deadline, running.run_rounds::<E>()).await;
         let ended = ended.unwrap_or_else(|_| Err(CallError::OutcomeUnknown.into()));
-        let ended = ended.and(moving.check_late_commits().await.map_err(E::from));
-        audit(&moving.results);
-        let has = |result| moving.results.iter().any(|(_, it)| it.1 == result);
+        let ended = ended.and(running.check_late_commits().await.map_err(E::from));
+        audit(&running.results);
+        let has = |result| running.results.iter().any(|(_, it)| it.1 == result);
         match ended {
-            Err(error) if !has(MoveResult::Moved) && !has(MoveResult::Unknown) => Err(error),
-            Ok(()) if has(MoveResult::Unknown) => {
+            Err(error) if !has(ResetResult::Reset) && !has(ResetResult::Unknown) => Err(error),
+            Ok(()) if has(ResetResult::Unknown) => {
                 let why = "the outcome of an attempt is unknown, and the group has moved on since";
                 let error = Error::OutcomeUnknown(why.to_owned());
-                Ok((moving.results, Some(error.into())))
+                Ok((running.results, Some(error.into())))
             }
-            ended => Ok((moving.results, ended.err())),
+            ended => Ok((running.results, ended.err())),
         }
     }
 
@@ -232,37 +248,37 @@ impl<P: Peers> GroupMover<'_, P> {
     }
 }
 
-struct GroupMove<'a, P> {
-    mover: &'a GroupMover<'a, P>,
+struct RunningReset<'a, P> {
+    resetter: &'a OffsetResetter<'a, P>,
     targets: &'a Offsets,
     expected: &'a Offsets,
-    audit: &'a dyn Fn(&MoveResults),
+    audit: &'a dyn Fn(&ResetResults),
     logs: PartitionMap<LogBounds>,
-    results: MoveResults,
+    results: ResetResults,
     /// The partitions whose result is not final.
     pending: Partitions,
     /// When the last attempt began.
     attempted_at: Instant,
 }
 
-impl<P: Peers> GroupMove<'_, P> {
-    /// Takes back the result `moved` where a late commit could undo it.
+impl<P: Peers> RunningReset<'_, P> {
+    /// Takes back the result `reset` where a late commit could undo it.
     async fn check_late_commits(&mut self) -> Result<(), Error> {
-        let (commits, is_complete) = self.mover.late_commits(self.attempted_at).await;
+        let (commits, is_complete) = self.resetter.late_commits(self.attempted_at).await;
         let mut checked = Ok(());
         for (at, target) in self.targets.iter() {
             let differs = |commit: &Offsets| commit.get(&at).is_some_and(|it| it != target);
             let commit = if commits.iter().any(differs) {
                 "an earlier commit that has got no response"
             } else if !is_complete {
-                "a late commit of a node that has just ended abruptly or does not respond"
+                "a late commit of a node that has just ended abruptly, has started without a volume, or does not respond"
             } else {
                 continue;
             };
-            if let Some((_, result @ MoveResult::Moved)) = self.results.get_mut(&at) {
-                *result = MoveResult::Unknown;
+            if let Some((_, result @ ResetResult::Reset)) = self.results.get_mut(&at) {
+                *result = ResetResult::Unknown;
                 checked = Err(Error::OutcomeUnknown(format!(
-                    "kafka has the new offsets, but {commit} could still overwrite them: check them in {} s, and move the group again only if that has happened",
+                    "kafka has the new offsets, but {commit} could still overwrite them: check them in {} s, and reset them again only if that has happened",
                     LostCommits::MAX_DELAY.as_secs()
                 )));
             }
@@ -270,15 +286,15 @@ impl<P: Peers> GroupMove<'_, P> {
         checked
     }
 
-    async fn run_rounds<E: MoveError>(&mut self) -> Result<(), E> {
-        let deadline = self.mover.call.times.work_deadline;
+    async fn run_rounds<E: ResetError>(&mut self) -> Result<(), E> {
+        let deadline = self.resetter.call.times.work_deadline;
         let mut failures = 0;
         loop {
             let commits = self.compare_commits().await?;
             if self.pending.is_empty() {
                 return Ok(());
             }
-            let holders = self.mover.find_holders::<E>(&self.pending).await?;
+            let holders = self.resetter.find_holders::<E>(&self.pending).await?;
             self.attempted_at = Instant::now();
             let error = self.attempt::<E>(holders, &commits).await;
             if self.pending.is_empty() {
@@ -295,9 +311,9 @@ impl<P: Peers> GroupMove<'_, P> {
     /// Reads where the group is, and concludes the partitions in which that is not as expected.
     /// Returns the commits of the other partitions with an expectation.
     async fn compare_commits(&mut self) -> Result<PartitionMap<Option<Offset>>, Error> {
-        let admin = &self.mover.admin;
+        let admin = &self.resetter.admin;
         let pending = self.pending.clone();
-        let reading = admin.committed(self.mover.group.clone(), Some(pending.clone()));
+        let reading = admin.committed(self.resetter.group.clone(), Some(pending.clone()));
         let commits = reading.await?;
         let mut unchanged = PartitionMap::new();
         for (at, log) in self.logs.iter().filter(|(at, _)| pending.contains(at)) {
@@ -307,15 +323,15 @@ impl<P: Peers> GroupMove<'_, P> {
             let is_outdated = expected.is_some_and(|it| *it != now);
             let result = match self.results.get(&at) {
                 // An earlier attempt may be why the group is somewhere else.
-                Some(&(from, MoveResult::Unknown)) => {
+                Some(&(from, ResetResult::Unknown)) => {
                     if is_outdated && self.targets.get(&at) == Some(&now) {
-                        (from, MoveResult::Moved)
+                        (from, ResetResult::Reset)
                     } else {
-                        (from, MoveResult::Unknown)
+                        (from, ResetResult::Unknown)
                     }
                 }
-                _ if is_outdated => (now, MoveResult::Outdated),
-                _ => (now, MoveResult::NotMoved),
+                _ if is_outdated => (now, ResetResult::Outdated),
+                _ => (now, ResetResult::NotReset),
             };
             self.results.insert(&at, result);
             if is_outdated {
@@ -327,8 +343,8 @@ impl<P: Peers> GroupMove<'_, P> {
         Ok(unchanged)
     }
 
-    /// Has all holders move their partitions at the same time. Returns one of their errors.
-    async fn attempt<E: MoveError>(
+    /// Has all holders reset their partitions at the same time. Returns one of their errors.
+    async fn attempt<E: ResetError>(
         &mut self,
         holders: Holders,
         commits: &PartitionMap<Option<Offset>>,
@@ -339,27 +355,27 @@ impl<P: Peers> GroupMove<'_, P> {
         // The request can be dropped during the attempt.
         let before = self.results.clone();
         for at in parts.iter().flat_map(|(_, held)| held.iter()) {
-            self.set_result(&at, MoveResult::Unknown);
+            self.set_result(&at, ResetResult::Unknown);
         }
         (self.audit)(&self.results);
-        let moving = parts
+        let resetting = parts
             .iter()
-            .map(|(id, held)| self.move_part::<E>(*id, held, commits));
-        let outcomes = join_all(moving).await;
+            .map(|(id, held)| self.reset_part::<E>(*id, held, commits));
+        let outcomes = join_all(resetting).await;
         self.results = before;
         let mut error = None;
         for ((_, held), outcome) in parts.iter().zip(outcomes) {
             match outcome {
-                Ok(moved) => {
-                    for at in self.pending.take(&moved).iter() {
-                        self.set_result(&at, MoveResult::Moved);
+                Ok(reset) => {
+                    for at in self.pending.take(&reset).iter() {
+                        self.set_result(&at, ResetResult::Reset);
                     }
                 }
                 Err(problem) => {
                     let is_unknown = problem.applied() != Applied::Refused;
                     for at in held.iter().filter(|_| is_unknown) {
                         if self.pending.contains(&at) {
-                            self.set_result(&at, MoveResult::Unknown);
+                            self.set_result(&at, ResetResult::Unknown);
                         }
                     }
                     error = Some(problem);
@@ -370,14 +386,14 @@ impl<P: Peers> GroupMove<'_, P> {
         error
     }
 
-    fn set_result(&mut self, at: &TopicPartition, result: MoveResult) {
+    fn set_result(&mut self, at: &TopicPartition, result: ResetResult) {
         if let Some(known) = self.results.get_mut(at) {
             known.1 = result;
         }
     }
 
-    /// Moves partitions through a session, or from this node. Returns those that are moved.
-    async fn move_part<E: MoveError>(
+    /// Resets partitions through a session, or from this node. Returns those that are reset.
+    async fn reset_part<E: ResetError>(
         &self,
         session: Option<&ConsumerId>,
         partitions: &Partitions,
@@ -387,10 +403,10 @@ impl<P: Peers> GroupMove<'_, P> {
         let mut expected = commits.clone();
         targets.retain(|at, _| partitions.contains(at));
         expected.retain(|at, _| partitions.contains(at));
-        let mover = self.mover;
-        let group = self.mover.group.clone();
+        let resetter = self.resetter;
+        let group = self.resetter.group.clone();
         let Some(id) = session.cloned() else {
-            return match mover.admin.commit(group, targets).await {
+            return match resetter.admin.commit(group, targets).await {
                 Ok(()) => Ok(partitions.clone()),
                 // One has joined meanwhile.
                 Err(Error::GroupHasMembers) => Ok(Partitions::new()),
@@ -402,6 +418,6 @@ impl<P: Peers> GroupMove<'_, P> {
             targets,
             expected,
         };
-        Ok(mover.operations.seek(&mover.call, id, seek).await?)
+        Ok(resetter.operations.seek(&resetter.call, id, seek).await?)
     }
 }

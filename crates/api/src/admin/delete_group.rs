@@ -1,0 +1,135 @@
+//! Deletes a consumer group that nobody uses.
+
+use std::collections::BTreeSet;
+
+use sluice_cluster::ownership;
+use sluice_kafka::Error;
+use sluice_kafka::admin::Admin;
+use sluice_types::KafkaIdentity;
+
+use super::groups::group_in_path;
+use super::scope::Scope;
+use crate::prelude::*;
+
+operation! {
+    /// Deletes a group that has neither sessions nor other members, with its offsets.
+    ///
+    /// It needs the rights for the group and to read every topic in which it has offsets. The group is
+    /// then no longer listed or measured, so its alerts end. On the client port, you must also see all
+    /// sessions that it has had in the last 6 hours.
+    DELETE: DELETE "/api/groups/{group}" => serve_here(delete),
+    effect: Delete,
+    audit: DeleteGroup,
+    response_type: Other,
+    errors: &[KAFKA_ERRORS, &[
+        GroupNotFound, GroupHasMembers, NoQuorum, OutcomeUnknown, UnsupportedByDevBroker,
+    ]],
+    openapi: {
+        operation_id = "deleteGroup",
+        params(("group" = ApiGroupId, Path, description = "The group")),
+        responses((status = 204, description = "The group is deleted")),
+    }
+}
+
+struct DeletedGroup(GroupId);
+
+impl Input for DeletedGroup {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.check_no_query()?;
+        group_in_path(request).map(Self)
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            group: Some(&self.0),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+async fn delete(
+    request: &RequestContext,
+    DeletedGroup(id): DeletedGroup,
+) -> Result<Reply, Problem> {
+    let scope = Scope::of(request)?;
+    let admin = request.admin();
+    let described = admin.describe_groups(vec![id.clone()]).await?;
+    refuse_used(request.state(), &id).await?;
+    if described.is_empty() && scope.group(&id).is_none() {
+        let detail = format!("There is no consumer group {id}.");
+        return Err(Problem::new(Code::GroupNotFound, detail));
+    }
+    if !scope.sees_whole_group(&id) {
+        let detail = "The group has recently had a session that you may not see. Only a principal that sees all its sessions can delete it.";
+        return Err(Problem::new(Code::AccessDenied, detail));
+    }
+    if !described.is_empty() {
+        require_all_topics(request, &id).await?;
+        let deleted = admin.delete_group(id.clone()).await;
+        deleted.map_err(|error| match error {
+            Error::GroupHasMembers => has_members(),
+            Error::KafkaTimeout => CallError::OutcomeUnknown.into(),
+            error => error.into(),
+        })?;
+    }
+    let principal = request.caller().principal().map(|it| &it.name);
+    request.state().monitor.note_group_deleted(&id, principal);
+    Ok(Reply::no_content())
+}
+
+/// Kafka refuses to delete a group with members, but queues and manually assigned sessions are none.
+async fn refuse_used(state: &AppState, id: &GroupId) -> Result<(), Problem> {
+    let registry = state.monitor.registry();
+    let caught_up = registry.catch_up().await;
+    caught_up.map_err(|_| ownership::Error::NoQuorum)?;
+    if state.queues.uses_group(id) {
+        let detail = "This is the group of a queue. Delete the queue instead.";
+        return Err(Problem::new(Code::GroupHasMembers, detail));
+    }
+    if !registry.list(Some(id), None, 1).is_empty() {
+        return Err(has_members());
+    }
+    Ok(())
+}
+
+fn has_members() -> Problem {
+    let detail =
+        "The group has sessions or other members. Stop them, and delete it when they have left.";
+    Problem::new(Code::GroupHasMembers, detail)
+}
+
+/// Protects the offsets of others who share the group. The error must not name their topics.
+async fn require_all_topics(request: &RequestContext, id: &GroupId) -> Result<(), Problem> {
+    let shown = committed_topics(&request.admin(), id).await?;
+    let of_node = topics_shown_to_node(request, id).await?;
+    let reads_all = shown.iter().all(|topic| request.caller().can_read(topic));
+    if reads_all && of_node.is_subset(&shown) {
+        return Ok(());
+    }
+    let detail = "The group has offsets in a topic that you may not read. Only a principal that may read all its topics can delete it.";
+    Err(Problem::new(Code::AccessDenied, detail))
+}
+
+/// Kafka leaves out the topics that the caller's user may not describe, but deletes their offsets too.
+/// Returns none if the caller has no user of its own, or if the node's may not describe the group.
+async fn topics_shown_to_node(
+    request: &RequestContext,
+    id: &GroupId,
+) -> Result<BTreeSet<TopicName>, Error> {
+    if request.caller().kafka_user().is_none() {
+        return Ok(BTreeSet::new());
+    }
+    let admin = Admin {
+        identity: KafkaIdentity::NODE,
+        ..request.admin()
+    };
+    match committed_topics(&admin, id).await {
+        Err(Error::AccessDenied(_)) => Ok(BTreeSet::new()),
+        topics => topics,
+    }
+}
+
+async fn committed_topics(admin: &Admin<'_>, id: &GroupId) -> Result<BTreeSet<TopicName>, Error> {
+    let commits = admin.committed(id.clone(), None).await?;
+    Ok(commits.topics().keys().cloned().collect())
+}

@@ -1,0 +1,330 @@
+//! Finds the timestamps of the records at given offsets, without a consumer. It reads only the
+//! headers of record batches, and so decompresses nothing. The comments name the fields of the
+//! [protocol](https://kafka.apache.org/protocol).
+
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Buf;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_runtime::Deadline;
+use sluice_types::{Offset, Offsets, Partition, PartitionMap, Timestamp, TopicPartition};
+
+use crate::Error;
+use crate::admin::Admin;
+use crate::client::KafkaCluster;
+use crate::client::ffi::{Request, Response};
+
+const FETCH: i16 = 1;
+/// The first version in which Kafka returns batches with zstd (KIP-110).
+const FETCH_VERSION: i16 = 10;
+
+/// The most bytes that a response has of one partition. A larger batch comes only if its partition
+/// is the first one with records (KIP-74).
+const PARTITION_BYTES: i32 = 16 << 10;
+const MAX_PARTITIONS_PER_FETCH: usize = 64;
+/// A call sends no more fetches after so many bytes, which count toward the user's quota.
+const MAX_BYTES_PER_CALL: usize = 8 << 20;
+
+/// An offset in a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LogPosition {
+    pub partition: TopicPartition,
+    pub offset: Offset,
+}
+
+/// The first record at or after a [`LogPosition`]. Records of open and aborted transactions count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NextRecord {
+    /// It follows any transaction markers, and batches that compaction has removed.
+    pub offset: Offset,
+    /// The latest timestamp in its batch. `None` if the search has ended at `offset` without a record.
+    pub timestamp: Option<Timestamp>,
+}
+
+/// The result for each position that was looked up; `None` if its partition cannot be read.
+pub type NextRecords = HashMap<LogPosition, Option<NextRecord>>;
+
+impl Admin<'_> {
+    /// Looks these positions up in their order, until 8 MiB are read or the deadline has passed. The
+    /// remaining ones are left out. The identity needs the ACL `Read` on the topics.
+    ///
+    /// # Errors
+    /// If Kafka does not describe the topics.
+    pub async fn next_records(&self, mut pending: Vec<LogPosition>) -> Result<NextRecords, Error> {
+        self.run(move |cluster, deadline| {
+            let cluster = cluster.uncommitted()?;
+            let leaders = find_leaders(&cluster, &pending, deadline)?;
+            let mut results = NextRecords::new();
+            let mut bytes = 0;
+            while let Some(first) = pending.first().cloned()
+                && bytes < MAX_BYTES_PER_CALL
+                && !deadline.remaining().is_zero()
+            {
+                if let Some(leader) = leaders.get(&first.partition) {
+                    let asked = select_for_fetch(&pending, |at| leaders.get(at) == Some(leader));
+                    bytes += fetch(&cluster, *leader, &asked, deadline, &mut results);
+                }
+                // Whatever Kafka has responded, each turn settles one position.
+                results.entry(first).or_default();
+                pending.retain(|position| !results.contains_key(position));
+            }
+            Ok(results)
+        })
+        .await
+    }
+}
+
+fn find_leaders(
+    cluster: &KafkaCluster,
+    positions: &[LogPosition],
+    deadline: Deadline,
+) -> Result<PartitionMap<i32>, Error> {
+    let topics = BTreeSet::from_iter(positions.iter().map(|it| it.partition.topic.clone()));
+    let mut leaders = PartitionMap::new();
+    for (topic, partitions) in cluster.describe_partitions(&Vec::from_iter(topics), deadline)? {
+        for described in partitions {
+            let at = TopicPartition {
+                topic: topic.clone(),
+                partition: described.partition,
+            };
+            leaders.extend(described.leader.map(|leader| (at, leader)));
+        }
+    }
+    Ok(leaders)
+}
+
+/// Selects the first positions of one broker. A fetch can name each partition only once.
+fn select_for_fetch(
+    pending: &[LogPosition],
+    is_on_broker: impl Fn(&TopicPartition) -> bool,
+) -> Vec<LogPosition> {
+    let mut partitions = BTreeSet::new();
+    let of_broker = pending.iter().filter(|it| is_on_broker(&it.partition));
+    let distinct = of_broker.filter(|it| partitions.insert(&it.partition));
+    distinct.take(MAX_PARTITIONS_PER_FETCH).cloned().collect()
+}
+
+/// *Blocks.* Adds the results of one fetch, and returns how many bytes of records it has read.
+/// Positions whose batches did not fit into the response get no result.
+fn fetch(
+    cluster: &KafkaCluster,
+    leader: i32,
+    asked: &[LogPosition],
+    deadline: Deadline,
+    results: &mut NextRecords,
+) -> usize {
+    let response = fetch_request(asked).send(cluster.native(), Some(leader), deadline.remaining());
+    let read = response.and_then(|mut response| read_response(&mut response, asked, results));
+    read.unwrap_or_else(|error| {
+        tracing::debug!(%error, leader, "cannot fetch the timestamps of records");
+        results.extend(asked.iter().map(|position| (position.clone(), None)));
+        0
+    })
+}
+
+fn fetch_request(positions: &[LogPosition]) -> Request {
+    let none = -1_i32;
+    let max_bytes = PARTITION_BYTES * MAX_PARTITIONS_PER_FETCH as i32;
+    let mut request = Request::new(FETCH, FETCH_VERSION)
+        .raw(none.to_be_bytes()) // replica_id
+        .raw([0; 8]) // max_wait_ms, min_bytes
+        .raw(max_bytes.to_be_bytes())
+        .raw([0]) // isolation_level: read_uncommitted
+        .raw([0; 4]) // session_id
+        .raw(none.to_be_bytes()) // session_epoch: no session
+        .count(positions.len());
+    // A topic may be repeated. This keeps the order, which decides who gets a large batch.
+    for LogPosition { partition, offset } in positions {
+        request = request
+            .text(partition.topic.as_str())
+            .count(1)
+            .raw(partition.partition.get().to_be_bytes())
+            .raw(none.to_be_bytes()) // current_leader_epoch
+            .raw(offset.get().to_be_bytes())
+            .raw(i64::from(none).to_be_bytes()) // log_start_offset
+            .raw(PARTITION_BYTES.to_be_bytes());
+    }
+    request.count(0) // forgotten_topics_data
+}
+
+fn read_response(
+    response: &mut Response,
+    asked: &[LogPosition],
+    results: &mut NextRecords,
+) -> Result<usize, Code> {
+    let offsets = Offsets::from_iter(asked.iter().map(|it| (it.partition.clone(), it.offset)));
+    let _throttle_time = response.take(4)?;
+    response.error()?.map_or(Ok(()), Err)?;
+    let _session_id = response.take(4)?;
+    let topic_count = response.count()?;
+    if topic_count == 0 {
+        return Err(Code::ThrottlingQuotaExceeded);
+    }
+    let mut bytes = 0;
+    for _topic in 0..topic_count {
+        let topic = response.text()?;
+        for _partition in 0..response.count()? {
+            let number = response.int(4)? as i32;
+            let error = response.error()?;
+            let _high_watermark_stable_and_start_offset = response.take(24)?;
+            let aborted_transactions = response.count()?;
+            response.take(16 * aborted_transactions)?;
+            let size = response.count()?;
+            let batches = response.take(size)?;
+            bytes += size;
+            let partition = TopicPartition {
+                topic: topic.parse().map_err(|_| Code::BadMessage)?,
+                partition: Partition::new(number).map_err(|_| Code::BadMessage)?,
+            };
+            let offset = *offsets.get(&partition).ok_or(Code::BadMessage)?;
+            if error.is_some() || size > 0 {
+                let next = find_next_record(&batches, offset);
+                results.insert(LogPosition { partition, offset }, next);
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+/// Searches record batches, of which the last may be cut off. `None` if not even the first has a
+/// header in the format of Kafka 0.11 and later.
+fn find_next_record(mut batches: &[u8], from: Offset) -> Option<NextRecord> {
+    let mut searched_to = None;
+    while let Some(header) = BatchHeader::parse(batches) {
+        if header.has_records && header.end > from {
+            return Some(NextRecord {
+                offset: header.first.max(from),
+                timestamp: Some(header.max_timestamp),
+            });
+        }
+        searched_to = Some(header.end.max(from));
+        batches = batches.get(header.size..).unwrap_or_default();
+    }
+    Some(NextRecord {
+        offset: searched_to?,
+        timestamp: None,
+    })
+}
+
+struct BatchHeader {
+    first: Offset,
+    /// The offset after the batch.
+    end: Offset,
+    /// The bytes of the whole batch.
+    size: usize,
+    /// A batch is appended at once, so this is closest to the arrival of each of its records. With
+    /// `LogAppendTime`, it is the only timestamp that the broker sets.
+    max_timestamp: Timestamp,
+    /// `false` for a transaction marker, and for a batch that compaction has emptied.
+    has_records: bool,
+}
+
+impl BatchHeader {
+    const SIZE: usize = 61;
+    /// The bytes up to the end of the field `batchLength`, which does not count them.
+    const PREFIX_SIZE: usize = 12;
+    const MAGIC: u8 = 2;
+    const IS_CONTROL_BATCH: u16 = 1 << 5;
+
+    fn parse(batches: &[u8]) -> Option<Self> {
+        let mut header = batches.get(..Self::SIZE)?;
+        let first = header.get_i64();
+        let length = header.get_u32();
+        header.advance(4); // partitionLeaderEpoch
+        if header.get_u8() != Self::MAGIC {
+            return None;
+        }
+        header.advance(4); // crc
+        let attributes = header.get_u16();
+        let last_offset_delta = header.get_i32();
+        header.advance(8); // baseTimestamp
+        let max_timestamp = header.get_i64();
+        header.advance(14); // producerId, producerEpoch, baseSequence
+        let record_count = header.get_i32();
+        let end = first.checked_add(i64::from(last_offset_delta) + 1)?;
+        Some(Self {
+            first: Offset::new(first).ok()?,
+            end: Offset::new(end).ok()?,
+            size: Self::PREFIX_SIZE + length as usize,
+            max_timestamp: Timestamp::from_millis(max_timestamp),
+            has_records: attributes & Self::IS_CONTROL_BATCH == 0 && record_count > 0,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::BufMut;
+    use sluice_types::KafkaIdentity;
+
+    use super::*;
+    use crate::mock_broker::{TOPIC, mock_broker};
+    use crate::{Config, Kafka, NoKafkaUsers};
+
+    /// Returns a batch whose timestamp is 1,000 times its first offset.
+    fn batch(offsets: Range<i64>, attributes: u16, record_count: i32) -> Vec<u8> {
+        let mut batch = Vec::new();
+        batch.put_i64(offsets.start);
+        batch.put_u32(149);
+        batch.put_bytes(0, 4);
+        batch.put_u8(BatchHeader::MAGIC);
+        batch.put_bytes(0, 4);
+        batch.put_u16(attributes);
+        batch.put_i32((offsets.end - offsets.start - 1) as i32);
+        batch.put_bytes(0, 8);
+        batch.put_i64(1_000 * offsets.start);
+        batch.put_bytes(0, 14);
+        batch.put_i32(record_count);
+        batch.put_bytes(0xff, 100);
+        batch
+    }
+
+    #[test]
+    fn the_next_record_follows_markers_and_what_compaction_has_removed() {
+        let find = |batches: &[u8], from| {
+            let next = find_next_record(batches, Offset::new(from).unwrap())?;
+            Some((next.offset.get(), next.timestamp.map(Timestamp::as_millis)))
+        };
+        let marker = batch(5..6, BatchHeader::IS_CONTROL_BATCH, 1);
+        let emptied = batch(6..8, 0, 0);
+        let records = batch(20..30, 0, 10);
+        assert_eq!(find(&records, 25), Some((25, Some(20_000))));
+        let cut_off = [&marker, &emptied, &records[..BatchHeader::SIZE]].concat();
+        assert_eq!(find(&cut_off, 5), Some((20, Some(20_000))));
+        assert_eq!(find(&marker, 5), Some((6, None)));
+        assert_eq!(find(&records[..BatchHeader::SIZE - 1], 25), None);
+    }
+
+    #[tokio::test]
+    async fn the_embedded_broker_gives_a_result_for_each_position() {
+        let broker = mock_broker(2);
+        let config = Config {
+            bootstrap_servers: broker.bootstrap_servers(),
+            ..Config::default()
+        };
+        let metrics = prometheus::Registry::new();
+        let kafka = Kafka::start(config, Arc::new(NoKafkaUsers), &metrics).unwrap();
+        let admin = Admin {
+            kafka: &kafka,
+            identity: KafkaIdentity::NODE,
+            deadline: Deadline::after(Duration::from_secs(60)),
+        };
+        let position = |(partition, offset)| LogPosition {
+            partition: TopicPartition {
+                topic: TOPIC.parse().unwrap(),
+                partition: Partition::new(partition).unwrap(),
+            },
+            offset: Offset::new(offset).unwrap(),
+        };
+        // The first two are in a missing partition, and beyond the end of a log.
+        let positions = [(7, 0), (1, 99), (0, 0), (0, 3), (1, 4)].map(position);
+        let found = admin.next_records(positions.to_vec()).await.unwrap();
+        let has_timestamp = positions.map(|it| found[&it].map(|next| next.timestamp.is_some()));
+        let expected = [None, None, Some(true), Some(true), Some(true)];
+        assert_eq!(has_timestamp, expected);
+    }
+}

@@ -1,0 +1,39 @@
+//! Reports on the client port, which shows a principal only its own groups, sessions and queues.
+
+use sluice_api::responses::GroupList;
+
+use super::{
+    DELAY_NOTE, REQUEST_TIMEOUT, Report, alerts_table, count_serious, display, fetch_alerts,
+};
+use crate::cli::admin_port::{Client, Failure};
+use crate::cli::exit_status::{EXIT_ALERTS, EXIT_SUCCESS};
+use crate::cli::groups::groups_table;
+
+/// How many of the groups with the highest lag are shown.
+const MAX_GROUPS: usize = 10;
+
+pub(super) async fn check(client: &Client) -> Result<Report, Failure> {
+    let alerts = fetch_alerts(client, ("limit", "1000")).await?;
+    let request = client.get(&["api", "groups"]);
+    let request = request.query(&[("limit", MAX_GROUPS)]);
+    let groups: GroupList = client.fetch(request.timeout(REQUEST_TIMEOUT)).await?;
+    let tables = alerts_table(&alerts) + &groups_table(&groups);
+    let (exit_status, text) = match count_serious(&alerts.alerts) {
+        0 => {
+            let summary = "Your groups, sessions and queues need no attention.";
+            (EXIT_SUCCESS, format!("{summary}\n\n{tables}{DELAY_NOTE}"))
+        }
+        serious => {
+            let summary = display::summary(&[], serious);
+            (EXIT_ALERTS, format!("{summary}\n\n{tables}"))
+        }
+    };
+    Ok(Report {
+        cluster: None,
+        groups: Some(groups.groups),
+        alerts: Some(alerts.alerts),
+        usage: None,
+        text,
+        exit_status,
+    })
+}

@@ -58,6 +58,8 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) without_partitions_for: Duration,
     /// Whether a rate limit has recently refused polls of its principal in its group.
     pub(crate) is_throttled: bool,
+    /// Whether this node has got no request for it yet, as after a takeover.
+    pub(crate) awaits_first_request: bool,
     pub(crate) idle_for: Duration,
     /// Whether most of its timeout has passed, which can be shorter than [`PATIENCE`].
     pub(crate) is_near_expiry: bool,
@@ -159,7 +161,7 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             slow.max_records
         );
         (Cause::TooSlow, detail)
-    } else if seen.unread_for >= PATIENCE {
+    } else if seen.unread_for >= PATIENCE && !seen.awaits_first_request {
         let detail = format!(
             "The client works, but is behind by {}.",
             rounded(seen.behind.max(seen.unread_for))
@@ -207,6 +209,12 @@ mod tests {
         seen.lag = 5;
         seen.idle_for = PATIENCE / 2;
         assert_eq!(cause(&seen), None);
+        let taken_over = Symptoms {
+            unread_for: PATIENCE,
+            awaits_first_request: true,
+            ..seen.clone()
+        };
+        assert_eq!(cause(&taken_over), None, "its client may be gone");
         type Add = fn(&mut Symptoms<'_>);
         let steps: [(Add, Cause); 12] = [
             (|it| it.unread_for = PATIENCE, Cause::TooSlow),

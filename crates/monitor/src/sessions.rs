@@ -128,6 +128,7 @@ impl Monitor {
             lacks_kafka: !status.reaches_kafka || !self.reaches_kafka(),
             kafka_error: status.kafka_error.as_deref(),
             superseded: superseded.map(|it| it.count).sum(),
+            awaits_first_request: requests.is_empty(),
             idle_for: status.idle_time,
             is_near_expiry: status.idle_time >= session.spec.session_timeout * 2 / 3,
             is_link_broken: self.is_link_broken.load(Ordering::Relaxed),

@@ -28,7 +28,7 @@ operation! {
 /// The principal that sends the request, with its rights and limits.
 #[derive(Serialize, ToSchema)]
 #[schema(example = json!({
-    "access": "enforce", "port": "client", "principal": "billing", "credential": "api_key", "roles": ["billing"],
+    "access": "enforce", "port": "client_port", "principal": "billing", "credential": "api_key", "roles": ["billing"],
     "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
     "view_schemas": ["*"], "register_schemas": [], "manage_topics": [], "push_queues": [],
@@ -127,10 +127,11 @@ choice! {
 }
 
 choice! {
-    /// The port that has got the request. `admin` shows the whole cluster, and `client` only what your
-    /// rights cover.
+    /// The port that has got the request. The admin port shows the whole cluster, and the client port
+    /// only what your rights cover.
     ApiPort(PortKind) as "Port" {
-        Client = "client", Admin = "admin",
+        // With the value "client", the code that oapi-codegen generates for Go does not compile.
+        Client = "client_port", Admin = "admin_port",
     }
 }
 

@@ -119,7 +119,7 @@ async fn a_principal_is_told_who_it_is_and_what_it_may_do() {
     let node = TestNode::builder().bootstrap(NO_KAFKA).access(&access);
     let node = node.start().await;
     let expected = json!({
-        "access": "observe", "port": "client", "principal": "billing", "credential": "api_key", "roles": ["billing"],
+        "access": "observe", "port": "client_port", "principal": "billing", "credential": "api_key", "roles": ["billing"],
         "read": ["orders", "payments.*"], "write": ["billing.*"], "groups": ["billing-*"],
         "view_queues": ["*"], "manage_queues": ["billing-jobs"], "push_queues": [],
         "view_schemas": [], "register_schemas": [], "read_where": [], "manage_topics": [],
@@ -143,7 +143,7 @@ async fn a_principal_is_told_who_it_is_and_what_it_may_do() {
 async fn without_access_control_everybody_may_do_everything() {
     let node = TestNode::builder().bootstrap(NO_KAFKA).start().await;
     let expected = json!({
-        "access": "off", "port": "client", "principal": null, "credential": null, "roles": [], "read": ["*"], "write": ["*"],
+        "access": "off", "port": "client_port", "principal": null, "credential": null, "roles": [], "read": ["*"], "write": ["*"],
         "groups": ["*"], "view_queues": ["*"], "manage_queues": ["*"], "push_queues": ["*"], "deny": [], "admin": "write",
         "view_schemas": ["*"], "register_schemas": ["*"], "read_where": [], "manage_topics": [],
         "limits": {"sessions": null, "requests_per_second": null,

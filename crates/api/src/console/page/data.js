@@ -14,7 +14,7 @@ const TEAM_INTERVAL = 5000;
 export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
 
 /** Whether the page is on the client port, which shows only what the user's rights cover, and has no requests about nodes. */
-export const isTeam = () => user.me?.port === 'client';
+export const isTeam = () => user.me?.port === 'client_port';
 
 /** `isProblem` says whether the error is a response from Sluice. */
 const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });

@@ -65,13 +65,16 @@ struct ListQuery {
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 #[schema(value_type = String, min_length = 1, max_length = 2000)]
-#[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$")]
+#[schema(pattern = "^[^\\x00-\\x1f\\x7f]+$")]
 struct ListCursor(ConsumerId);
 
 impl ListCursor {
     fn parse(text: &str) -> Result<Self, String> {
         let id = text.parse().map(Self);
-        id.map_err(|_| "must be the next_cursor of the previous page".to_owned())
+        id.map_err(|_| {
+            "must be the next_cursor of the previous page, which has no control characters"
+                .to_owned()
+        })
     }
 }
 

@@ -8,8 +8,10 @@ use sluice_tests::{ApiClient, TestKafka, TestNode, TestQueue, unique};
 use crate::streams;
 
 const CLIENTS: usize = 8;
-/// The test compares the memory between phases. The first ones fill caches and the heap.
-const PHASES: usize = 8;
+/// Memory grows until the log of events is full, because the monitor knows each group that is in it.
+/// That takes 4,000 topics. The test compares the memory between the phases after that.
+const WARM_UP_PHASES: usize = 26;
+const MEASURED_PHASES: usize = 6;
 const TOPICS_PER_CLIENT_AND_PHASE: usize = 20;
 /// A producer alone keeps 38 KiB of a topic.
 const MAX_BYTES_PER_TOPIC: usize = 12 << 10;
@@ -39,17 +41,19 @@ async fn use_topic(kafka: &TestKafka, client: &ApiClient) {
     queue.ack(&messages).await;
     queue.delete().await.expect(204);
     kafka.delete_topic(&topic).await.unwrap();
+    let dead_letters = format!("{}.dead-letters", queue.name());
+    kafka.delete_topic(&dead_letters).await.unwrap();
 }
 
 #[tokio::test]
-#[ignore = "creates more than 1,000 topics: make soak"]
+#[ignore = "creates more than 5,000 topics: make soak"]
 async fn the_memory_of_a_node_levels_off_while_topics_come_and_go() {
     let kafka = TestKafka::start().await;
     let node = TestNode::builder().kafka(&kafka).start().await;
     let client = node.client();
     let topics_per_phase = CLIENTS * TOPICS_PER_CLIENT_AND_PHASE;
     let mut sizes = Vec::new();
-    for phase in 1..=PHASES {
+    for phase in 1..=WARM_UP_PHASES + MEASURED_PHASES {
         let clients = (0..CLIENTS).map(async |_| {
             let mut least = u64::MAX;
             for _ in 0..TOPICS_PER_CLIENT_AND_PHASE {
@@ -63,8 +67,8 @@ async fn the_memory_of_a_node_levels_off_while_topics_come_and_go() {
         println!("{} topics: {} KiB", phase * topics_per_phase, least >> 10);
         sizes.push(least);
     }
-    let later_phases = PHASES / 2;
-    let growth = sizes[PHASES - 1].saturating_sub(sizes[PHASES - 1 - later_phases]);
-    let allowed = later_phases * topics_per_phase * MAX_BYTES_PER_TOPIC;
+    let warm = sizes[WARM_UP_PHASES - 1];
+    let growth = sizes.last().unwrap().saturating_sub(warm);
+    let allowed = MEASURED_PHASES * topics_per_phase * MAX_BYTES_PER_TOPIC;
     assert!(growth <= allowed as u64, "{sizes:?}");
 }

@@ -1,5 +1,5 @@
 //! Serves operators: alerts, metrics, sessions, groups, streams, events and nodes. With access rules,
-//! the client port serves a part of this to every principal, within its [scope].
+//! the client port serves a part of this to every principal, within its scope.
 
 pub(crate) mod alerts;
 pub mod cluster_response;

@@ -382,17 +382,20 @@ async fn accepted_records_are_written_if_a_password_changes_in_kafka_before_its_
         try_join_all(changes).await.unwrap();
     };
     let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("password");
+    let files = USERS.map(|user| folder.path().join(user));
+    let [node_file, role_file] = &files;
     set_password_in_kafka("old").await;
-    fs::write(&file, "old").unwrap();
+    for file in &files {
+        fs::write(file, "old").unwrap();
+    }
     // `shop` writes as the node, and `billing` as the Kafka user of its role.
     let rules = format!(
         "[role.shop]\nwrite = ['*']\n[role.billing]\nwrite = ['*']\nkafka = 'billing'\n\
-         [kafka.billing]\nusername = 'billing'\npassword_file = {file:?}"
+         [kafka.billing]\nusername = 'billing'\npassword_file = {role_file:?}"
     );
     let access = AccessFile::create(&USERS, &rules).unwrap();
     let login = format!(
-        "[kafka]\npassword_file = {file:?}\n[kafka.properties]\nsasl.username = 'shop'\n\
+        "[kafka]\npassword_file = {node_file:?}\n[kafka.properties]\nsasl.username = 'shop'\n\
          security.protocol = 'sasl_plaintext'\nsasl.mechanisms = 'SCRAM-SHA-512'\n\
          [kafka.producer]\ndelivery.timeout.ms = 120000"
     );
@@ -413,8 +416,9 @@ async fn accepted_records_are_written_if_a_password_changes_in_kafka_before_its_
         // This needs a new producer, which cannot log in.
         produce(user, 2, &[("async", "true")]).await.expect(202);
     }
-    fs::write(&file, "new").unwrap();
-    for user in USERS {
+    // The node's file comes first. That already replaces the producer of `billing`, with its old password.
+    for (user, file) in USERS.into_iter().zip(&files) {
+        fs::write(file, "new").unwrap();
         eventually(DEADLINE, "the accepted record is written", async || {
             kafka.read_all(user).await.unwrap().len() == 2
         })

@@ -6,10 +6,10 @@
 //! ```
 //! If the operator has set `linger.ms`, only the first one is used.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use sluice_runtime::BlockingPool;
 use tokio::sync::watch;
 
@@ -50,6 +50,8 @@ pub(super) struct ProducerSlot {
     pub(super) creation_lock: tokio::sync::Mutex<()>,
     /// Each retired producer holds a receiver until its queue is empty.
     retired: watch::Sender<()>,
+    /// The present producer, and the retired ones for whose records a request still waits.
+    in_use: Mutex<Vec<Weak<KafkaProducer>>>,
 }
 
 impl AccountProducers {
@@ -119,13 +121,18 @@ impl ProducerSlot {
 
     /// Retires the present producer for this one.
     pub(super) fn set(&self, producer: Arc<KafkaProducer>) {
+        let mut in_use = self.in_use.lock();
+        in_use.retain(|earlier| earlier.strong_count() > 0);
+        in_use.push(Arc::downgrade(&producer));
+        drop(in_use);
         self.replace(Some(producer));
     }
 
     /// Takes the producer out. It is closed when its last request has ended and its queue is empty.
     pub(super) fn retire(&self, new_login: &AccountLogin) {
         // Kafka may already refuse the old password: SCRAM keeps only one for a user.
-        if let Some(producer) = self.current() {
+        let in_use = self.in_use.lock().clone();
+        for producer in in_use.iter().filter_map(Weak::upgrade) {
             producer.set_password(new_login);
         }
         self.replace(None);

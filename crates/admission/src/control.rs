@@ -12,6 +12,7 @@ use sluice_access_rules::{
 };
 use sluice_config::{ClusterSettings, Config};
 use sluice_runtime::{Deadline, Tasks};
+pub use sluice_types::AccessMode;
 use sluice_types::{Clock, IssuerName, Principal, RoleName, Timestamp};
 use tokio::sync::watch;
 
@@ -321,30 +322,6 @@ impl From<InvalidMeshHeader> for NotIdentified {
 
 /// The fingerprint of a node that has no access file.
 const NO_RULES: &str = "none";
-
-/// Whether access rules are off, only observed, or enforced for requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AccessMode {
-    /// There are no rules: everybody can do everything.
-    Off,
-    /// Rules are evaluated and reported, but nothing is refused.
-    Observe,
-    /// Requests that the rules do not allow are refused.
-    Enforce,
-}
-
-impl AccessMode {
-    pub(crate) const ALL: [Self; 3] = [Self::Off, Self::Observe, Self::Enforce];
-
-    /// Returns the name of the mode, as responses and metrics have it.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Observe => "observe",
-            Self::Enforce => "enforce",
-        }
-    }
-}
 
 impl AccessControl {
     /// Returns whether the node now enforces access rules, only observes them, or has none.

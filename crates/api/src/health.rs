@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use sluice_cluster::RaftMembership;
 use sluice_http::error::{node_excluded, shutting_down};
+use sluice_wire::access::ApiAccessMode;
+use sluice_wire::health::{ComponentStatus, LivezResponse, ReadyzResponse};
 
 use crate::prelude::*;
 
@@ -28,15 +30,6 @@ operation! {
         operation_id = "livez",
         responses((status = 200, description = "The process works", body = LivezResponse)),
     }
-}
-
-/// The process works.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"status": "ok", "node": "sluice-0"}))]
-#[schema(as = LivezResult)]
-struct LivezResponse {
-    node: String,
-    status: &'static str,
 }
 
 async fn livez(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
@@ -65,33 +58,6 @@ operation! {
         operation_id = "readyz",
         responses((status = 200, description = "The node accepts requests", body = ReadyzResponse)),
     }
-}
-
-/// The node accepts requests.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"status": "ready", "node": "sluice-0", "registry": "ok", "leader": "ok", "lease": "ok", "kafka": "ok", "access": "enforce"}))]
-#[schema(as = ReadyzResult)]
-pub struct ReadyzResponse {
-    pub access: ApiAccessMode,
-    /// Whether the node reaches Kafka.
-    pub kafka: ComponentStatus,
-    /// Whether a Raft leader is known. Only for nodes with `cluster.data_dir`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub leader: Option<ComponentStatus>,
-    /// Whether the node has a lease. Only for nodes with `cluster.data_dir`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lease: Option<ComponentStatus>,
-    pub node: String,
-    pub registry: ComponentStatus,
-    pub status: String,
-}
-
-/// `ok`, or `degraded`, which does not make the node unready.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum ComponentStatus {
-    Ok,
-    Degraded,
 }
 
 async fn readyz(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {

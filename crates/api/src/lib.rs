@@ -15,25 +15,23 @@
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
-//! responses.rs the responses that the command line reads, beside those in `sluice-wire`
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
 //! ```
 //! Each handler gets its request from `http/`, which has everything that the parts share.
 //!
 //! An operation is declared once, with `operation!`: method, path, access, effect and errors. Below
-//! that stand the structs of its request and its response, which also yield its part of the OpenAPI
-//! document; then the rights that it needs (`Input`), and its handler. If only one node can
-//! serve it, the handler makes an `OwnerCall`, which `PEER_ROUTES` lists. A new field is one field
-//! in such a struct: see `crates/http/src/input/fields.rs`. The structs that the command line and the
-//! engine of queues share are in `sluice-wire` instead.
+//! that stand the rights that it needs (`Input`), and its handler. If only one node can serve it, the
+//! handler makes an `OwnerCall`, which `PEER_ROUTES` lists. The structs of its request and its response
+//! also yield its part of the OpenAPI document. `sluice_wire` says where they are, and
+//! `crates/http/src/input/fields.rs` how they are parsed.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
 //! `APIS`, `TEAM_APIS` and `PEER_ROUTES`.
 
 #![forbid(unsafe_code)]
 
-pub mod admin;
+mod admin;
 mod console;
 mod docs;
 #[cfg(test)]
@@ -44,7 +42,6 @@ mod one_call;
 mod prelude;
 mod produce;
 mod queues;
-pub mod responses;
 mod rest_proxy;
 mod schemas;
 mod sessions;
@@ -99,7 +96,7 @@ static APIS: &[&ApiDefinition] = &[
 static TEAM_APIS: &[&ApiDefinition] = &[&admin::TEAM_API, &queues::TEAM_API];
 
 /// The calls and queries that other nodes can send.
-static PEER_ROUTES: &[&[PeerRoute]] = &[
+pub static PEER_ROUTES: &[&[PeerRoute]] = &[
     sessions::PEER_ROUTES,
     produce::PEER_ROUTES,
     queues::PEER_ROUTES,

@@ -9,12 +9,9 @@ pub(crate) use sluice_cluster::operations::{
 };
 pub(crate) use sluice_cluster::ownership::LocalSession;
 pub(crate) use sluice_http::api_definition::{ApiDefinition, Dialect};
-pub(crate) use sluice_http::api_types::*;
 pub(crate) use sluice_http::error::{Code, Problem, invalid_field, schema_registry_not_configured};
 pub(crate) use sluice_http::event_stream::{Events, Framing, STREAM_ERRORS, serve_stream};
-pub(crate) use sluice_http::input::{
-    ApiFilter, FieldErrors, Fields, FilterParameters, RequestType, must_be,
-};
+pub(crate) use sluice_http::input::{FieldErrors, Fields, RequestType, must_be};
 pub(crate) use sluice_http::overload::Work;
 pub(crate) use sluice_http::peer::PeerRoute;
 pub(crate) use sluice_http::reply::{JSON, Reply, json_payload};
@@ -33,5 +30,6 @@ pub(crate) use sluice_types::{
     ReadFilter, Timestamp, TopicName, TopicPartition,
 };
 pub(crate) use sluice_wire::fields::*;
+pub(crate) use sluice_wire::filter::{ApiFilter, FilterParameters};
 pub(crate) use sluice_wire::{choice, inline_schema};
 pub(crate) use utoipa::ToSchema;

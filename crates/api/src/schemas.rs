@@ -1,6 +1,7 @@
 //! Handles `GET /api/schemas`, which looks a schema up in the schema registry.
 
-use sluice_formats::{SchemaError, SchemaQuery, SchemaRef, SchemaReference};
+use sluice_formats::{SchemaError, SchemaQuery, SchemaRef};
+use sluice_wire::schemas::{LookUpQuery, SchemaResponse};
 
 use crate::prelude::*;
 
@@ -22,37 +23,6 @@ operation! {
         operation_id = "getSchema",
         responses((status = 200, description = "The schema", body = SchemaResponse)),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct LookUpQuery {
-    /// A subject, an id or a GUID
-    schema: SchemaName,
-    /// Only with a subject: its version; by default the latest
-    version: Option<Limit<2_147_483_647>>,
-}
-
-/// A schema. A member is `null` if the schema registry does not return it for this request.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Schema)]
-#[schema(example = json!({"subject": "orders-value", "version": 1, "id": 7, "guid": null, "format": "protobuf", "schema": "syntax = \"proto3\"; message Order { int64 order_id = 1; }", "references": []}))]
-struct SchemaResponse {
-    #[schema(required)]
-    subject: Option<String>,
-    #[schema(required)]
-    version: Option<u32>,
-    #[schema(required)]
-    id: Option<u32>,
-    #[schema(required)]
-    guid: Option<String>,
-    /// `avro`, `protobuf` or `json_schema`; `null` for other types of schemas.
-    #[schema(required)]
-    format: Option<&'static str>,
-    /// The text of the schema. For Protobuf, it can also be a `FileDescriptorProto` in base64.
-    schema: String,
-    #[schema(value_type = Vec<ApiSchemaReference>)]
-    references: Vec<SchemaReference>,
 }
 
 struct LookUp(SchemaQuery);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sluice_access_rules::TicketKeys;
+use sluice_wire::access::{TicketRequest, TicketResponse};
 
 use crate::prelude::*;
 
@@ -24,27 +25,6 @@ operation! {
         request_body = Option<TicketRequest>,
         responses((status = 200, description = "The ticket", body = TicketResponse)),
     }
-}
-
-/// The options of a ticket.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"lifetime_ms": 900000}))]
-struct TicketRequest {
-    /// How long the ticket is valid at most, in milliseconds: {min} to {max}, by default {default}.
-    #[schema(default = 900_000)]
-    lifetime_ms: Integer<1_000, 3_600_000>,
-}
-
-/// A ticket.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"ticket": "ticket_…", "expires_at": 1704538500000i64}))]
-#[schema(as = TicketResult)]
-struct TicketResponse {
-    /// When the ticket ends, in milliseconds since 1970-01-01 UTC.
-    expires_at: i64,
-    /// Send it as the query parameter `ticket`. It needs no percent-encoding.
-    ticket: String,
 }
 
 struct Lifetime(Duration);

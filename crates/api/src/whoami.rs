@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use sluice_access_rules::{CredentialKind, Identity, Pattern, Rate, Rights, RoleList};
+use sluice_access_rules::{Identity, Pattern, Rate, Rights, RoleList};
 use sluice_types::AdminRight;
+use sluice_wire::access::{
+    ApiAccessMode, ApiAdminRight, ApiCredentialKind, ApiPort, FilteredTopics, PrincipalLimits,
+    WhoamiResponse,
+};
 
 use crate::prelude::*;
 
@@ -22,116 +26,6 @@ operation! {
     openapi: {
         operation_id = "whoami",
         responses((status = 200, description = "The principal and its rights", body = WhoamiResponse)),
-    }
-}
-
-/// The principal that sends the request, with its rights and limits.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({
-    "access": "enforce", "port": "client_port", "principal": "billing", "credential": "api_key", "roles": ["billing"],
-    "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
-    "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
-    "view_schemas": ["*"], "register_schemas": [], "manage_topics": [], "push_queues": [],
-    "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
-}))]
-#[schema(as = WhoamiResult)]
-struct WhoamiResponse {
-    access: ApiAccessMode,
-    /// The principal's right at the admin port: `metrics`, `read` or `write`, each of which
-    /// includes the ones before it; `null` if it has none.
-    #[schema(required)]
-    admin: Option<ApiAdminRight>,
-    /// How you have shown who you are; `null` without access control.
-    #[schema(required)]
-    credential: Option<ApiCredentialKind>,
-    /// Topics that it may neither read nor write, whatever `read` and `write` say.
-    #[schema(value_type = Vec<String>)]
-    deny: BTreeSet<String>,
-    /// The consumer groups that it may use, and the queues on whose messages it may work.
-    #[schema(value_type = Vec<String>)]
-    groups: BTreeSet<String>,
-    limits: PrincipalLimits,
-    /// The queues that it may create, change and delete.
-    #[schema(value_type = Vec<String>)]
-    manage_queues: BTreeSet<String>,
-    /// The topics that it may create and delete.
-    #[schema(value_type = Vec<String>)]
-    manage_topics: BTreeSet<String>,
-    port: ApiPort,
-    /// The name of the principal; `null` without access control.
-    #[schema(required)]
-    principal: Option<String>,
-    /// The queues whose messages it may have sent to a URL.
-    #[schema(value_type = Vec<String>)]
-    push_queues: BTreeSet<String>,
-    /// The topics that it may read.
-    #[schema(value_type = Vec<String>)]
-    read: BTreeSet<String>,
-    /// The topics of which it may read only some records.
-    read_where: Vec<FilteredTopics>,
-    /// The subjects under which it may register schemas.
-    #[schema(value_type = Vec<String>)]
-    register_schemas: BTreeSet<String>,
-    /// The roles of the principal that the access file defines.
-    roles: Vec<String>,
-    /// The queues that it may describe, besides those that it may manage.
-    #[schema(value_type = Vec<String>)]
-    view_queues: BTreeSet<String>,
-    /// The subjects whose schemas it may look up, besides those of `register_schemas`.
-    #[schema(value_type = Vec<String>)]
-    view_schemas: BTreeSet<String>,
-    /// The topics to which it may write.
-    #[schema(value_type = Vec<String>)]
-    write: BTreeSet<String>,
-}
-
-/// Topics of which a principal may read the records that match a filter.
-#[derive(Serialize, ToSchema)]
-struct FilteredTopics {
-    /// The filter of its role, filled in with its name and claims.
-    filter: ApiFilter,
-    #[schema(value_type = Vec<String>)]
-    topics: BTreeSet<String>,
-}
-
-/// The limits of a principal; `null` for what is not limited.
-#[derive(Serialize, ToSchema)]
-struct PrincipalLimits {
-    /// How many bytes it can write.
-    #[schema(required)]
-    produce_bytes_per_second: Option<u64>,
-    /// How many requests it can send.
-    #[schema(required)]
-    requests_per_second: Option<u64>,
-    /// How many sessions it can have in the whole cluster. If `null`, as many as are still free.
-    #[schema(required)]
-    sessions: Option<u32>,
-}
-
-choice! {
-    /// How the sender of a request has shown who it is: with an API key, with a token of an OIDC issuer,
-    /// with the client certificate of its connection, with a certificate that the sidecar of a service
-    /// mesh has checked, not at all, with a ticket, or with the signature of a webhook.
-    ApiCredentialKind(CredentialKind) as "CredentialKind" {
-        ApiKey = "api_key", Token = "token", Certificate = "certificate",
-        MeshHeader = "mesh_header", Anonymous = "anonymous", Ticket = "ticket",
-        Signature = "signature",
-    }
-}
-
-choice! {
-    /// Names the right of a principal at the admin port.
-    ApiAdminRight(AdminRight) as "AdminRight" {
-        Metrics = "metrics", Read = "read", Write = "write",
-    }
-}
-
-choice! {
-    /// The port that has got the request. The admin port shows the whole cluster, and the client port
-    /// only what your rights cover.
-    ApiPort(PortKind) as "Port" {
-        // With the value "client", the code that oapi-codegen generates for Go does not compile.
-        Client = "client_port", Admin = "admin_port",
     }
 }
 

@@ -64,7 +64,8 @@ impl NodeInfo {
     }
 }
 
-/// The tasks that keep this node a member of its cluster.
+/// The tasks that keep this node a member of its cluster. Clones share them.
+#[derive(Clone)]
 pub struct ClusterMember {
     pub(crate) registry: RegistryHandle,
     identity: NodeIdentity,

@@ -1,19 +1,10 @@
 //! Defines the formats in which a client gets records.
 
 use serde::{Deserialize, Serialize};
+pub use sluice_types::HeadersFormat;
 use sluice_types::{Format, ProtobufJson, SessionSpec};
 
 use crate::needs_schema;
-
-/// The format of record headers in a response.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum HeadersFormat {
-    /// `{"name":"value"}`. If a name is repeated, the last value is returned.
-    #[default]
-    Object,
-    /// `[{"key":"name","value":"value"}]`, with all headers in their order.
-    List,
-}
 
 /// Whose JSON stands for keys and values that have a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]

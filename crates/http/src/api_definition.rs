@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use serde_json::Value;
 
-use crate::error::Problem;
+use crate::error::{Problem, http_status};
 use crate::reply::JSON;
 use crate::route::{PortKind, Route};
 use crate::state::AppState;
@@ -49,7 +49,7 @@ impl Dialect {
         accepted_type: |_| None,
         error_type: "application/problem+json",
         error_body: Problem::body,
-        error_status: |problem| problem.code.info().status,
+        error_status: |problem| http_status(problem.code),
         correct_path: |_| None,
         is_preferred: |_, _| false,
     };

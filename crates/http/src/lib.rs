@@ -13,18 +13,16 @@
 //!            -> reply/               compress.rs -> tracked_body.rs, which reports the delivery
 //!            or event_stream/        a response that stays open
 //! ```
-//! `request/` is the request as parsers and handlers see it, and `error/` has all error codes that
-//! a client can get.
+//! `request/` is the request as parsers and handlers see it, and `error/` turns all errors into
+//! responses.
 //!
 //! `api_definition.rs` is what each API declares, and `route/` what each operation declares.
-//! `api_types.rs` has the types of fields that are not in `sluice-wire`. `openapi/` creates the document
-//! from all of these.
+//! `openapi/` creates the document from these, and from the types of their requests and responses.
 
 #![forbid(unsafe_code)]
 
 mod access;
 pub mod api_definition;
-pub mod api_types;
 pub mod connection;
 pub mod error;
 pub mod event_stream;

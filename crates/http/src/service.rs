@@ -506,7 +506,7 @@ mod tests {
             request_types: &[VENDOR_TYPE],
             media_type: VENDOR_TYPE,
             error_type: VENDOR_TYPE,
-            error_body: |problem| json!({"error_code": problem.code.info().status.as_u16()}),
+            error_body: |problem| json!({"error_code": problem.code.info().status}),
             ..Dialect::SLUICE
         },
         routes: &[&ECHO_ROUTE],

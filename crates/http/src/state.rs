@@ -4,18 +4,18 @@ use std::ops::Deref;
 
 use sluice_admission::DecisionMetrics;
 use sluice_services::Services;
+use sluice_transport::Connector;
 
 use crate::AdminToken;
 use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
 use crate::overload::Windows;
-use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, credentials};
+use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, PeerResolver, credentials};
 use crate::readiness::ReadinessLog;
 use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
 use crate::shared_results::SharedResults;
-use crate::tls::PeerConnector;
 
 /// The [`Services`], to which it dereferences, with what the ports need in addition. A process has
 /// one.
@@ -44,11 +44,14 @@ pub struct AppState {
 }
 
 impl AppState {
+    /// `resolver` gets the IP addresses that other nodes report, and should be that of `connector`.
+    ///
     /// # Errors
     /// If the metrics cannot be registered.
     pub fn new(
         services: Services,
-        connector: PeerConnector,
+        connector: impl Connector,
+        resolver: PeerResolver,
         max_streams: usize,
         is_dev: bool,
     ) -> Result<Self, prometheus::Error> {
@@ -67,6 +70,7 @@ impl AppState {
             peers: PeerClient::new(
                 &config.cluster,
                 connector,
+                resolver,
                 services.response_budget.clone(),
                 ForwardMetrics::register(metrics)?,
             ),
@@ -94,7 +98,9 @@ impl AppState {
     /// Creates the state of a node that can reach no broker.
     pub fn for_tests() -> std::sync::Arc<Self> {
         let services = Services::for_tests(std::sync::Arc::new(sluice_types::SystemClock));
-        Self::new(services, PeerConnector::plain(), 10, false)
+        let connector = crate::tls::PeerConnector::plain();
+        let resolver = connector.resolver.clone();
+        Self::new(services, connector, resolver, 10, false)
             .unwrap()
             .into()
     }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::metadata::Metadata;
 use sluice_runtime::Deadline;
 use sluice_types::{
     GroupId, KafkaIdentity, Offset, Offsets, Partition, PartitionMap, Partitions, Timestamp,
@@ -93,14 +92,14 @@ pub struct Admin<'a> {
     pub deadline: Deadline,
 }
 
-/// Returns the brokers and one topic, without the cluster's id.
-fn metadata_of_topic(
+/// Returns the brokers and one topic, or the reason why Kafka does not show it.
+fn require_topic(
     cluster: &KafkaCluster,
     name: TopicName,
     deadline: Deadline,
-) -> Result<ClusterMetadata, Error> {
-    let mut metadata = cluster.topics_metadata(&BTreeSet::from([&name]), deadline)?;
-    let Some(topic) = metadata.topics.pop() else {
+) -> Result<ffi::TopicsMetadata, Error> {
+    let metadata = cluster.topics_metadata(&BTreeSet::from([&name]), deadline)?;
+    let Some(topic) = metadata.topics.first() else {
         return Err(Error::TopicNotFound(vec![name]));
     };
     if topic.partitions.is_empty() {
@@ -109,39 +108,7 @@ fn metadata_of_topic(
             _ => Error::TopicNotFound(vec![name]),
         });
     }
-    Ok(ClusterMetadata {
-        cluster_id: String::new(),
-        brokers: metadata.brokers,
-        topics: BTreeMap::from([(name, topic.partitions)]),
-    })
-}
-
-/// Returns the brokers and the topics that have partitions, without the cluster's id.
-fn copy_metadata(metadata: &Metadata) -> ClusterMetadata {
-    let brokers = metadata.brokers().iter().map(|broker| BrokerMetadata {
-        id: broker.id(),
-        host: broker.host().to_owned(),
-        port: broker.port(),
-    });
-    let topics = metadata.topics().iter().filter_map(|topic| {
-        let partitions = topic.partitions().iter().filter_map(|partition| {
-            Some(PartitionMetadata {
-                partition: Partition::new(partition.id()).ok()?,
-                leader: Some(partition.leader()).filter(|id| *id >= 0),
-                replicas: partition.replicas().to_vec(),
-                in_sync_replicas: partition.isr().to_vec(),
-            })
-        });
-        let mut partitions: Vec<_> = partitions.collect();
-        partitions.sort_by_key(|it| it.partition);
-        let name = topic.name().parse().ok()?;
-        (!partitions.is_empty()).then_some((name, partitions))
-    });
-    ClusterMetadata {
-        cluster_id: String::new(),
-        brokers: brokers.collect(),
-        topics: topics.collect(),
-    }
+    Ok(metadata)
 }
 
 impl Admin<'_> {
@@ -170,19 +137,21 @@ impl Admin<'_> {
     pub async fn metadata(&self, scope: MetadataScope) -> Result<ClusterMetadata, Error> {
         self.run(move |cluster, deadline| {
             let mut metadata = match scope {
-                MetadataScope::Topic(topic) => metadata_of_topic(cluster, topic, deadline)?,
-                MetadataScope::AllTopics => copy_metadata(&cluster.fetch_metadata(None, deadline)?),
-                MetadataScope::NoTopics => {
-                    // librdkafka cannot ask for no topic.
-                    let fetched = cluster.fetch_metadata(Some("__consumer_offsets"), deadline)?;
-                    let mut metadata = copy_metadata(&fetched);
-                    metadata.topics.clear();
-                    metadata
-                }
+                MetadataScope::Topic(topic) => require_topic(cluster, topic, deadline)?,
+                MetadataScope::AllTopics => cluster.all_metadata(deadline)?,
+                MetadataScope::NoTopics => ffi::TopicsMetadata {
+                    brokers: cluster.brokers(deadline)?,
+                    topics: Vec::new(),
+                },
             };
-            metadata.cluster_id = ffi::cluster_id(cluster.native(), deadline.remaining());
             metadata.brokers.sort_by_key(|broker| broker.id);
-            Ok(metadata)
+            metadata.topics.retain(|topic| !topic.partitions.is_empty());
+            let topics = metadata.topics.into_iter();
+            Ok(ClusterMetadata {
+                cluster_id: ffi::cluster_id(cluster.native(), deadline.remaining()),
+                brokers: metadata.brokers,
+                topics: topics.map(|topic| (topic.name, topic.partitions)).collect(),
+            })
         })
         .await
     }

@@ -63,7 +63,7 @@ impl Admin<'_> {
     ) -> Result<T, Error> {
         // Unlike the request, this tells a refused login from a broker that is down.
         self.run(move |cluster, deadline| {
-            cluster.fetch_metadata(Some("__consumer_offsets"), deadline)?;
+            cluster.brokers(deadline)?;
             let response = request.send(cluster.native(), broker, deadline.remaining());
             response
                 .and_then(|mut it| read(&mut it))

@@ -16,65 +16,17 @@ use sluice_actors::LeftOutTopics;
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
 use sluice_types::{
-    ConsumerId, GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector,
+    GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector, counted,
 };
+use sluice_wire::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
 use tokio::time::{Instant, timeout};
-use utoipa::ToSchema;
 
-use crate::{AlertKind, Cause, Diagnosis, FailedRecord, Monitor, OTHER, counted};
+use crate::{Monitor, OTHER};
 
 /// How often the rules are applied while nobody asks.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// After so many milliseconds, a result says nothing about the present.
 const MAX_AGE_MS: u64 = 60_000;
-
-/// `critical` needs action at once, and `warning` soon. `info` notifies nobody.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    Critical,
-    Warning,
-    Info,
-}
-
-/// Something that is wrong with nodes, a group or a queue.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Alert {
-    pub kind: AlertKind,
-    pub severity: Severity,
-    /// A text for people. It can change at any time.
-    pub detail: String,
-    /// The nodes that have it; empty if it is not about nodes.
-    #[schema(value_type = Vec<String>)]
-    pub nodes: Vec<NodeName>,
-    #[schema(value_type = Option<String>, required)]
-    pub group_id: Option<GroupId>,
-    #[schema(value_type = Option<String>, required)]
-    pub queue: Option<QueueName>,
-    /// The session that `detail` describes. Other sessions of its group may have the same alert.
-    #[schema(value_type = Option<String>, required)]
-    pub consumer_id: Option<ConsumerId>,
-    /// The principal of that session, or else of the group's current or last sessions. `null` without
-    /// access control, and if the alert is not about a group.
-    #[schema(value_type = Option<String>, required)]
-    pub principal: Option<PrincipalName>,
-    /// With `crash_loop`, the record that the clients have named. Absent if it is not known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub failed_record: Option<FailedRecord>,
-    /// The rest of `detail`, which quotes a message of the queue. Only nodes exchange this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(ignore, value_type = Option<String>)]
-    pub message_detail: Option<MessageDetail>,
-}
-
-/// A text that quotes a message.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MessageDetail {
-    pub text: String,
-    /// The topics that a caller must be allowed to read to see it.
-    pub topics: BTreeSet<TopicName>,
-}
 
 pub(crate) fn critical(kind: AlertKind, detail: impl Into<String>) -> Alert {
     Alert {
@@ -99,44 +51,23 @@ pub(crate) fn info(kind: AlertKind, detail: impl Into<String>) -> Alert {
     critical(kind, detail).with_severity(Severity::Info)
 }
 
-impl Alert {
-    pub(crate) fn with_severity(self, severity: Severity) -> Self {
-        Self { severity, ..self }
-    }
+/// Returns an alert that stands for those that can hide others, and says nothing about nodes.
+pub fn alert_in_place_of_hiding(alerts: &[Alert]) -> Option<Alert> {
+    let hiding = alerts.iter().filter(|it| it.kind.hides_others());
+    let severity = hiding.map(|it| it.severity).min()?;
+    let detail = "Part of the cluster is unavailable or not checked yet, so alerts may be missing.";
+    Some(info(AlertKind::NotMeasured, detail).with_severity(severity.max(Severity::Warning)))
+}
 
-    pub(crate) fn of_nodes(self, nodes: Vec<NodeName>) -> Self {
-        Self { nodes, ..self }
-    }
-
-    pub(crate) fn of_group(mut self, group: &GroupId) -> Self {
-        self.group_id = Some(group.clone());
-        self
-    }
-
-    pub(crate) fn of_queue(mut self, queue: &QueueName) -> Self {
-        self.queue = Some(queue.clone());
-        self
-    }
-
-    /// Returns an alert that stands for those that can hide others, and says nothing about nodes.
-    pub fn in_place_of_hiding(alerts: &[Self]) -> Option<Self> {
-        let hiding = alerts.iter().filter(|it| it.kind.hides_others());
-        let severity = hiding.map(|it| it.severity).min()?;
-        let detail =
-            "Part of the cluster is unavailable or not checked yet, so alerts may be missing.";
-        Some(info(AlertKind::NotMeasured, detail).with_severity(severity.max(Severity::Warning)))
-    }
-
-    /// Combines the responses of all nodes to a [`AlertsQuery`], the most serious first. A node
-    /// without a response is an alert too.
-    pub fn of_cluster(
-        responses: impl IntoIterator<Item = (NodeName, Option<Vec<Self>>)>,
-    ) -> Vec<Self> {
-        let detail = "No response came in time, so further alerts may be missing here.";
-        let silent = |node| vec![warning(AlertKind::NodeSilent, detail).of_nodes(vec![node])];
-        let responses = responses.into_iter();
-        merge(responses.flat_map(|(node, found)| found.unwrap_or_else(|| silent(node))))
-    }
+/// Combines the responses of all nodes to a [`AlertsQuery`], the most serious first. A node
+/// without a response is an alert too.
+pub fn alerts_of_cluster(
+    responses: impl IntoIterator<Item = (NodeName, Option<Vec<Alert>>)>,
+) -> Vec<Alert> {
+    let detail = "No response came in time, so further alerts may be missing here.";
+    let silent = |node| vec![warning(AlertKind::NodeSilent, detail).of_nodes(vec![node])];
+    let responses = responses.into_iter();
+    merge(responses.flat_map(|(node, found)| found.unwrap_or_else(|| silent(node))))
 }
 
 /// Keeps one alert of each kind for a queue, and for each principal in a group. Lists nodes with the
@@ -446,7 +377,7 @@ mod tests {
         let mut of_session = warning(AlertKind::CrashLoop, "Of a session.").of_group(&group);
         of_session.consumer_id = "billing-1".parse().ok();
         let of_group = warning(AlertKind::CrashLoop, "Of the group.").of_group(&group);
-        let all = Alert::of_cluster([
+        let all = alerts_of_cluster([
             (node("a"), Some(vec![of_session, away("a")])),
             (node("b"), Some(vec![away("b"), of_group])),
             (node("c"), None),

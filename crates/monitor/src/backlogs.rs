@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::{GroupId, QueueName};
-use utoipa::ToSchema;
+use sluice_wire::admin::BacklogSample;
 
 use crate::{Monitor, millis};
 
@@ -31,16 +31,6 @@ impl PeerCall for Backlog {
     const NAME: &'static str = "backlog";
 
     type Response = Vec<BacklogSample>;
-}
-
-/// The lag of groups or the depth of a queue, at one time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BacklogSample {
-    /// The time, in milliseconds since 1970-01-01 UTC.
-    pub at: i64,
-    /// `null` if it was not known.
-    #[schema(required)]
-    pub records: Option<u64>,
 }
 
 #[derive(Default)]

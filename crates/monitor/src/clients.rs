@@ -4,30 +4,11 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use sluice_types::{ConsumerId, Timestamp};
-use utoipa::ToSchema;
+use sluice_wire::admin::ClientRequests;
 
 /// The most kinds of requests that are kept for a session.
 const MAX_KINDS: usize = 12;
-
-/// The requests to a session that had the same client, kind and outcome, since its node opened it.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ClientRequests {
-    /// The client's IP address. Behind a load balancer, set `http.trusted_proxies`.
-    #[schema(value_type = Option<String>, required)]
-    pub address: Option<IpAddr>,
-    /// The kind of request, such as `consume` or `commit`.
-    pub request: String,
-    /// The error code; `null` if they have succeeded.
-    #[schema(required)]
-    pub error: Option<String>,
-    pub count: u64,
-    /// The records in their responses.
-    pub records: u64,
-    /// When the last one was completed, in milliseconds since 1970-01-01 UTC.
-    pub last_at: i64,
-}
 
 /// The requests of each session, the latest kind last.
 #[derive(Default)]

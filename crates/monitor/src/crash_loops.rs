@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sluice_types::{GroupId, Offset, TopicPartition};
+use sluice_wire::admin::{Cause, Diagnosis, Event, FailedRecord};
 
+use crate::Monitor;
 use crate::recorder::EXPIRED_UNCOMMITTED;
-use crate::{Cause, Diagnosis, Event, FailedRecord, Monitor};
 
 /// So many stops within [`WINDOW_MS`] are a loop.
 const MIN_STOPS: usize = 3;
@@ -112,9 +113,10 @@ impl Monitor {
 #[cfg(test)]
 mod tests {
     use sluice_types::Partition;
+    use sluice_wire::admin::EventKind;
 
     use super::*;
-    use crate::EventKind;
+    use crate::events::tests::sample_event;
 
     fn at(partition: i32) -> TopicPartition {
         TopicPartition {
@@ -129,7 +131,7 @@ mod tests {
 
     /// A stop at these offsets of the first two partitions, with a failure in the second one.
     fn stop(offsets: [i64; 2], failed: Option<i64>) -> Arc<Event> {
-        let mut event = Event::for_tests(0, "shop", EventKind::Uncommitted);
+        let mut event = sample_event(0, "shop", EventKind::Uncommitted);
         event.group_id = "billing".parse().ok();
         event.uncommitted = Some((0..).map(at).zip(offsets.map(offset)).collect());
         event.failed_record = failed.map(|it| FailedRecord::new(&at(1), offset(it)));

@@ -2,48 +2,16 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use sluice_actors::SlowClient;
 use sluice_types::TopicPartition;
-use utoipa::ToSchema;
+use sluice_wire::admin::{Cause, Diagnosis};
 
-use crate::{FailedRecord, throttling};
+use crate::throttling;
 
 /// How long a session may stand still or lag before that is reported.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a group may rebalance before that is reported.
 const REBALANCE_TIME: Duration = Duration::from_secs(10);
-
-/// Why a session does not get through its records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Cause {
-    KafkaUnreachable,
-    KafkaError,
-    SharedId,
-    CrashLoop,
-    Joining,
-    Throttled,
-    NotPolling,
-    Hanging,
-    NotCommitting,
-    OpenTransaction,
-    Blocked,
-    TooSlow,
-    NoPartitions,
-}
-
-/// The likely cause why a session does not get through its records.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Diagnosis {
-    pub cause: Cause,
-    /// A text for people. It can change at any time.
-    pub detail: String,
-    /// With `crash_loop`, the record that the clients have named. Absent if it is not known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub failed_record: Option<FailedRecord>,
-}
 
 /// What a diagnosis is made from.
 #[derive(Clone, Debug, Default)]

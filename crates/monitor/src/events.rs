@@ -1,147 +1,25 @@
 //! Keeps the recent events of the whole cluster.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use sluice_types::{
-    ConsumerId, GroupId, NodeName, Offset, Offsets, Partition, PrincipalName, QueueName, TopicName,
-    TopicPartition,
-};
+use sluice_types::{ConsumerId, PrincipalName};
+use sluice_wire::admin::{Event, EventKind};
 use tokio::sync::watch;
-use utoipa::ToSchema;
-
-use crate::GroupReading;
 
 /// How many events a node keeps.
 const MAX_EVENTS: usize = 20_000;
 
-/// What has happened. `other` is a kind that only a newer release knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum EventKind {
-    Created,
-    Rebalanced,
-    Moved,
-    TakenOver,
-    Fenced,
-    Failed,
-    Reopened,
-    OffsetsChanged,
-    Uncommitted,
-    Expired,
-    Ended,
-    GroupDeleted,
-    NodeAlive,
-    NodeDraining,
-    NodeExcluded,
-    NodeLeft,
-    NodeDead,
-    QueueCreated,
-    QueueChanged,
-    QueuePaused,
-    QueueResumed,
-    QueueMoved,
-    QueuePurged,
-    QueueDeleted,
-    ForeignConsumer,
-    MessageRun,
-    MessageTakenBack,
-    MessageRejected,
-    MessagesRetried,
-    MessagesCancelled,
-    DeadLettersRedriven,
-    DeadLettersDiscarded,
-    ReplayStarted,
-    ReplayStopped,
-    #[serde(other)]
-    Other,
-}
-
-/// Something that has happened to a session, a group, a queue or a node.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Event {
-    /// The id of the event. It is the same on all nodes.
-    pub id: String,
-    /// When it happened, in milliseconds since 1970-01-01 UTC.
-    pub at: i64,
-    pub kind: EventKind,
-    /// Why it happened, as a code such as `session_timeout` or `owner_lost`.
-    pub reason: String,
-    /// A text for people. It can change at any time.
-    pub detail: String,
-    /// The node that it is about, or that ran the session or the queue, or served the request.
-    #[schema(value_type = String)]
-    pub node: NodeName,
-    /// The session; `null` if the event is about a group, a queue or a node.
-    #[schema(value_type = Option<String>, required)]
-    pub consumer_id: Option<ConsumerId>,
-    #[schema(value_type = Option<String>, required)]
-    pub group_id: Option<GroupId>,
-    #[schema(value_type = Option<String>, required)]
-    pub queue: Option<QueueName>,
-    /// Who has created the session, deleted the group, or acted on the messages of the queue; `null`
-    /// without access control.
-    #[schema(value_type = Option<String>, required)]
-    pub principal: Option<PrincipalName>,
-    /// The topics of the first partitions that the session has got or lost, or in which its offsets
-    /// were reset. They include all that `detail` names. Absent with other kinds.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    #[schema(value_type = Vec<String>, required = false)]
-    pub topics: BTreeSet<TopicName>,
-    /// What the session has read. Only if it has ended.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub reading: Option<GroupReading>,
-    /// By topic and partition, the first record that the client had got and not committed. Only
-    /// with the kind `uncommitted`, and for at most 32 partitions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = BTreeMap<String, BTreeMap<String, i64>>, required = false)]
-    pub uncommitted: Option<Offsets>,
-    /// The record on which the client says that it has failed. Only with the kind `ended`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub failed_record: Option<FailedRecord>,
-}
-
-/// A record that a client could not process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct FailedRecord {
-    #[schema(value_type = String)]
-    pub topic: TopicName,
-    #[schema(value_type = i32)]
-    pub partition: Partition,
-    #[schema(value_type = i64)]
-    pub offset: Offset,
-}
-
-impl FailedRecord {
-    pub(crate) fn new(at: &TopicPartition, offset: Offset) -> Self {
-        Self {
-            topic: at.topic.clone(),
-            partition: at.partition,
-            offset,
-        }
-    }
-}
-
-impl Event {
-    /// Returns whether its session has ceased to exist with it.
-    pub fn is_end(&self) -> bool {
-        matches!(self.kind, EventKind::Expired | EventKind::Ended)
-    }
-
-    fn subject(&self) -> Subject {
-        if self.is_end() {
-            Subject::EndOfSession
-        } else if self.consumer_id.is_some() {
-            Subject::Session
-        } else if self.queue.is_some() {
-            Subject::Queue
-        } else {
-            Subject::Node
-        }
+fn subject_of(event: &Event) -> Subject {
+    if event.is_end() {
+        Subject::EndOfSession
+    } else if event.consumer_id.is_some() {
+        Subject::Session
+    } else if event.queue.is_some() {
+        Subject::Queue
+    } else {
+        Subject::Node
     }
 }
 
@@ -201,7 +79,7 @@ impl EventLog {
             inner.latest.insert(id.clone(), event.clone());
         }
         self.added.send_modify(|number| *number += 1);
-        let share = (event.principal.clone(), event.subject());
+        let share = (event.principal.clone(), subject_of(&event));
         inner.shares.entry(share).or_default().push_back(Entry {
             number: *self.added.borrow(),
             is_own,
@@ -267,32 +145,32 @@ impl Inner {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
-    impl Event {
-        pub(crate) fn for_tests(number: usize, principal: &str, kind: EventKind) -> Self {
-            Self {
-                id: number.to_string(),
-                at: 0,
-                kind,
-                reason: String::new(),
-                detail: String::new(),
-                node: "n".parse().unwrap(),
-                consumer_id: format!("c{number}").parse().ok(),
-                group_id: None,
-                queue: None,
-                principal: principal.parse().ok(),
-                topics: BTreeSet::new(),
-                reading: None,
-                uncommitted: None,
-                failed_record: None,
-            }
+    pub(crate) fn sample_event(number: usize, principal: &str, kind: EventKind) -> Event {
+        Event {
+            id: number.to_string(),
+            at: 0,
+            kind,
+            reason: String::new(),
+            detail: String::new(),
+            node: "n".parse().unwrap(),
+            consumer_id: format!("c{number}").parse().ok(),
+            group_id: None,
+            queue: None,
+            principal: principal.parse().ok(),
+            topics: BTreeSet::new(),
+            reading: None,
+            uncommitted: None,
+            failed_record: None,
         }
     }
 
     fn event(number: usize, principal: &str, kind: EventKind) -> Arc<Event> {
-        Arc::new(Event::for_tests(number, principal, kind))
+        Arc::new(sample_event(number, principal, kind))
     }
 
     #[test]

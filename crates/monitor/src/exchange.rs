@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{PeerCall, Peers};
 use sluice_raft::{Node, NodeState};
 use sluice_types::NodeId;
+use sluice_wire::admin::Event;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::Monitor;
 use crate::groups::GroupLags;
 use crate::measured::Measurement;
 use crate::rates::NodeSample;
 use crate::throttling::Refusals;
-use crate::{Event, Monitor};
 
 const RECENT_MS: i64 = 30_000;
 

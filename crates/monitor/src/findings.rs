@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
 use sluice_raft::Node;
 use sluice_types::QueueName;
+use sluice_wire::admin::{Alert, AlertKind, BacklogSample, Severity};
 use tokio::time::Instant;
 
 use crate::alerts::info;
 use crate::exchange::TIMEOUT;
 use crate::node_rules::LONG;
 use crate::queues::DeadLetters;
-use crate::{Alert, AlertKind, Backlog, BacklogSample, Monitor, Severity, millis};
+use crate::{Backlog, Monitor, millis};
 
 /// A request to a node for its [`Findings`].
 #[derive(Serialize, Deserialize)]

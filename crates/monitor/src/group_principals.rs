@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 
 use sluice_types::{GroupId, PrincipalName};
+use sluice_wire::admin::{Alert, Event};
 
-use crate::{Alert, Event, Monitor};
+use crate::Monitor;
 
 impl Monitor {
     /// Names the principal in alerts that are about whole groups.

@@ -18,18 +18,19 @@ use sluice_raft::Session;
 use sluice_runtime::Deadline;
 use sluice_types::{
     AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, Offset, Offsets, PartitionMap,
-    Partitions, TopicName, TopicPartition,
+    Partitions, TopicName, TopicPartition, counted,
 };
+use sluice_wire::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
-use crate::alerts::{Alert, Severity, of_diagnosis, warning};
+use crate::alerts::{of_diagnosis, warning};
 use crate::backlogs::{LARGE, SHRINK_TIME};
 use crate::diagnosis::{PATIENCE, rounded};
 use crate::log_ends::LogEnds;
 use crate::measured::Measurement;
+use crate::periods::adjust_alert;
 use crate::record_ages::{Reader, ReaderPosition};
-use crate::{AlertKind, Backlog, Monitor, OTHER, Period, counted, millis};
+use crate::{Backlog, Monitor, OTHER, millis};
 
 /// After this time, the lag of the remaining groups of a round is unknown.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,66 +42,18 @@ const PRODUCER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why the end of a log is not known, if Kafka has left its partition out.
 const NO_END: &str = "no broker reports its end";
 
-/// What sessions of a group read.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct GroupReading {
-    #[schema(value_type = Vec<String>)]
-    pub topics: BTreeSet<TopicName>,
-    /// `false` if the partitions are assigned manually.
-    pub subscribed: bool,
-    /// The Kafka user of the access file; `null` for the node's own.
-    #[schema(value_type = Option<String>, required)]
-    pub kafka_user: Option<KafkaUserName>,
-    /// When those that have ended were used; `null` if none has ended.
-    #[schema(required)]
-    pub period: Option<Period>,
-}
-
-impl GroupReading {
-    pub(crate) fn of(session: &Session) -> Self {
-        let topics = needed_rights(&session.spec, &session.mode).read;
-        Self {
-            topics: topics.into_iter().cloned().collect(),
-            subscribed: session.mode == AssignmentMode::Subscribed,
-            kafka_user: session.spec.kafka_user.clone(),
-            period: None,
-        }
-    }
-
-    fn identity(&self) -> KafkaIdentity {
-        KafkaIdentity::shared(self.kafka_user.clone())
-    }
-
-    pub fn add(&mut self, later: &Self) {
-        self.topics.extend(later.topics.iter().cloned());
-        self.subscribed |= later.subscribed;
-        self.kafka_user.clone_from(&later.kafka_user);
-        let periods = self.period.into_iter().chain(later.period);
-        self.period = periods.reduce(Period::join);
+pub(crate) fn reading_of_session(session: &Session) -> GroupReading {
+    let topics = needed_rights(&session.spec, &session.mode).read;
+    GroupReading {
+        topics: topics.into_iter().cloned().collect(),
+        subscribed: session.mode == AssignmentMode::Subscribed,
+        kafka_user: session.spec.kafka_user.clone(),
+        period: None,
     }
 }
 
-/// A partition that a group reads.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct GroupPartition {
-    #[schema(value_type = String)]
-    pub topic: TopicName,
-    pub partition: i32,
-    /// The group's committed offset; `null` if it has none.
-    #[schema(required)]
-    pub committed: Option<i64>,
-    /// The end of the log, including open transactions; `null` if Kafka has not told.
-    #[schema(required)]
-    pub end: Option<i64>,
-    /// The records in the log after the committed offset; without one, all of them. `null` if `end` is.
-    #[schema(required)]
-    pub lag_records: Option<i64>,
-    /// The age of the first of them, in milliseconds; `null` if `end` is.
-    #[schema(required)]
-    pub lag_ms: Option<u64>,
-    /// Why `end` is not known, or `null`.
-    #[schema(required)]
-    pub error: Option<String>,
+fn identity_of(reading: &GroupReading) -> KafkaIdentity {
+    KafkaIdentity::shared(reading.kafka_user.clone())
 }
 
 /// A group's partitions before the ages of their next records are known, and the alerts that they show.
@@ -265,7 +218,7 @@ pub(crate) type GroupLags = BTreeMap<GroupId, GroupLag>;
 
 impl Monitor {
     /// Returns the groups that have sessions, or have had some recently.
-    pub fn recent_groups(&self) -> BTreeMap<GroupId, GroupReading> {
+    pub(crate) fn recent_groups(&self) -> BTreeMap<GroupId, GroupReading> {
         let mut groups = BTreeMap::<GroupId, GroupReading>::new();
         for session in self.recent_sessions(|_| true) {
             let group = groups.entry(session.group).or_default();
@@ -296,7 +249,7 @@ impl Monitor {
         group: &GroupId,
         reading: &GroupReading,
     ) -> Result<Option<Vec<MemberDescription>>, Error> {
-        let admin = self.admin(reading.identity());
+        let admin = self.admin(identity_of(reading));
         match admin.describe_groups(vec![group.clone()]).await {
             Ok(groups) => Ok(Some(groups.into_iter().flat_map(|it| it.members).collect())),
             Err(Error::Unsupported(_)) => Ok(None),
@@ -313,7 +266,7 @@ impl Monitor {
         group: &GroupId,
         reading: &GroupReading,
     ) -> Result<BTreeSet<TopicName>, Error> {
-        let admin = self.admin(reading.identity());
+        let admin = self.admin(identity_of(reading));
         match admin.committed(group.clone(), None).await {
             Ok(commits) => Ok(commits.topics().keys().cloned().collect()),
             Err(Error::Unsupported(_)) => Ok(BTreeSet::new()),
@@ -425,7 +378,7 @@ impl Monitor {
                 partition: *partition,
             }));
         }
-        let admin = self.admin(reading.identity());
+        let admin = self.admin(identity_of(reading));
         let asking = admin.committed(group.clone(), Some(partitions.clone()));
         let commits = asking.await?;
         let ends = self.log_ends.lock();
@@ -564,7 +517,7 @@ impl Monitor {
             let alerts = alerts.map(|it| it.of_group(id));
             match groups.get(id).and_then(|reading| reading.period) {
                 Some(period) if !has_sessions => {
-                    found.extend(alerts.filter_map(|alert| period.adjust_alert(alert, now)));
+                    found.extend(alerts.filter_map(|alert| adjust_alert(period, alert, now)));
                 }
                 _ => found.extend(alerts),
             }

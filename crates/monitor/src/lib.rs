@@ -4,7 +4,6 @@
 //! ```text
 //!   monitor.rs      holds the parts, and runs their tasks
 //!   alerts.rs       what is wrong, for the console and Prometheus
-//!   alert_kind.rs   the kinds of alerts
 //!   snapshot.rs     the state of this node
 //!   node_rules.rs   the alerts of a node
 //!   overload.rs     which requests this node refuses because it is busy
@@ -34,7 +33,6 @@
 
 #![forbid(unsafe_code)]
 
-mod alert_kind;
 mod alerts;
 mod backlogs;
 mod clients;
@@ -63,38 +61,25 @@ mod snapshot;
 mod throttling;
 mod workers;
 
-pub use alert_kind::AlertKind;
-pub use alerts::{Alert, AlertsQuery, MessageDetail, Severity};
-pub use backlogs::{Backlog, BacklogSample};
-pub use clients::{ClientRequests, SessionClients};
-pub use diagnosis::{Cause, Diagnosis};
-pub use events::{Event, EventKind, EventLog, FailedRecord};
+pub use alerts::{AlertsQuery, alert_in_place_of_hiding, alerts_of_cluster};
+pub use backlogs::Backlog;
+pub use clients::SessionClients;
+pub use events::EventLog;
 pub use exchange::{EventBatch, EventsQuery, LagsQuery};
 pub use findings::{Findings, FindingsQuery};
-pub use groups::{GroupLag, GroupPartition, GroupReading};
+pub use groups::GroupLag;
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use overload::{Activity, Flow, Overload};
-pub use periods::Period;
-pub use queue_rates::{QueueRate, QueueRateHistoryQuery, QueueRatesQuery};
-pub use rates::RateSample;
+pub use queue_rates::{QueueRateHistoryQuery, QueueRatesQuery};
 pub use recent_sessions::RecentSession;
-pub use sessions::{LiveSession, SessionDetail, SessionPartition};
+pub use sessions::SessionDetail;
 pub use snapshot::{NodeSnapshot, RequestErrors};
 pub use throttling::Throttling;
-pub use workers::{QueueWorkers, Worker, WorkerId};
+pub use workers::QueueWorkers;
 
 /// The label of groups and queues that have no series of their own.
 const OTHER: &str = "other";
-
-/// Writes a number with its noun, such as `1 record` or `5,000 records`.
-pub fn counted(number: u64, noun: &str) -> String {
-    let mut digits = number.to_string();
-    for at in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(at, ',');
-    }
-    format!("{digits} {noun}{}", if number == 1 { "" } else { "s" })
-}
 
 fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

@@ -4,10 +4,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use sluice_types::{Offset, TopicPartition};
+use sluice_types::{Offset, TopicPartition, counted};
 use tokio::time::Instant;
 
-use crate::counted;
 use crate::diagnosis::rounded;
 
 /// With more ends of one log, the one is dropped without which ages change by the smallest fraction.

@@ -15,7 +15,8 @@ use sluice_cluster::{NodeHealth, NodeIdentity};
 use sluice_config::MetricsSettings;
 use sluice_kafka::Kafka;
 use sluice_raft::{Consensus, RegistryHandle};
-use sluice_types::{Clock, ConsumerId, Epoch, Timestamp};
+use sluice_types::{Clock, ConsumerId, Epoch, NodeName, Timestamp};
+use sluice_wire::admin::{Alert, Event};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ use crate::record_ages::RecordAges;
 use crate::recorder::Recorder;
 use crate::sessions::Tracked;
 use crate::snapshot::SnapshotSource;
-use crate::{Alert, EventLog, Findings, NodeSnapshot, SessionClients, millis};
+use crate::{EventLog, Findings, NodeSnapshot, SessionClients, millis};
 
 /// The parts of a node that the monitor observes.
 pub struct MonitorParts {
@@ -225,6 +226,16 @@ impl Monitor {
 
     pub fn events(&self) -> &EventLog {
         &self.recorder.events
+    }
+
+    /// Adds an event that only this node has seen, if it has joined its cluster. `build` gets the
+    /// event's id and the node's name.
+    pub(crate) fn add_own_event(&self, build: impl FnOnce(String, NodeName) -> Event) {
+        let Some(node) = self.registry().node(&self.parts.identity.name()) else {
+            return;
+        };
+        let id = self.recorder.next_event_id(&node.id);
+        self.events().add(Arc::new(build(id, node.id.name)), true);
     }
 
     pub fn clients(&self) -> &SessionClients {

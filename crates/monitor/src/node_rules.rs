@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use sluice_raft::{Node, NodeState};
 use sluice_types::{NodeName, Timestamp};
+use sluice_wire::admin::{Alert, AlertKind};
 use tokio::time::Instant;
 
-use crate::alerts::{Alert, critical, warning};
+use crate::NodeSnapshot;
+use crate::alerts::{critical, warning};
 use crate::diagnosis::rounded;
-use crate::{AlertKind, NodeSnapshot};
 
 /// For how long a counted event raises an alert. This is shorter than Prometheus' rule for critical alerts
 /// waits, so it fires only if the events continue.

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
 use sluice_types::{GroupId, PrincipalName};
+use sluice_wire::admin::{Alert, AlertKind};
 use tokio::time::Instant;
 
-use crate::AlertKind;
-use crate::alerts::{Alert, warning};
+use crate::alerts::warning;
 
 /// How long a flow is reported after its last refusal.
 const REPORTED_TIME: Duration = Duration::from_secs(60);

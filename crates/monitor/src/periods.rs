@@ -3,44 +3,24 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use sluice_wire::admin::{Alert, AlertKind, Period, Severity};
 
-use crate::{Alert, AlertKind, Severity, millis};
+use crate::millis;
 
 /// A group that was used for a shorter time has only been tried.
 const TRIAL_TIME: Duration = Duration::from_secs(10 * 60);
 /// How long such a group has alerts after its last request.
 const TRIAL_ALERT_TIME: Duration = Duration::from_secs(15 * 60);
 
-/// The time in which clients have used sessions, in milliseconds since 1970-01-01 UTC.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Period {
-    /// When the first session was created.
-    pub from: i64,
-    /// When the last one was ended, or had the last request before it expired.
-    pub until: i64,
-}
-
-impl Period {
-    /// Returns the period that includes both, and the time between them.
-    pub(crate) fn join(self, other: Self) -> Self {
-        Self {
-            from: self.from.min(other.from),
-            until: self.until.max(other.until),
-        }
+/// Returns what remains of the alert of a group that was used in a period, and has no session.
+pub(crate) fn adjust_alert(period: Period, alert: Alert, now: i64) -> Option<Alert> {
+    let is_trial = period.until - period.from < millis(TRIAL_TIME).cast_signed();
+    // The sessions of a client that crashes are short too.
+    if !is_trial || alert.kind == AlertKind::CrashLoop {
+        return Some(alert);
     }
-
-    /// Returns what remains of the alert of a group that was used in this period, and has no session.
-    pub(crate) fn adjust_alert(self, alert: Alert, now: i64) -> Option<Alert> {
-        let is_trial = self.until - self.from < millis(TRIAL_TIME).cast_signed();
-        // The sessions of a client that crashes are short too.
-        if !is_trial || alert.kind == AlertKind::CrashLoop {
-            return Some(alert);
-        }
-        let is_recent = now - self.until < millis(TRIAL_ALERT_TIME).cast_signed();
-        is_recent.then(|| alert.with_severity(Severity::Info))
-    }
+    let is_recent = now - period.until < millis(TRIAL_ALERT_TIME).cast_signed();
+    is_recent.then(|| alert.with_severity(Severity::Info))
 }
 
 #[cfg(test)]
@@ -60,7 +40,7 @@ mod tests {
         use AlertKind::{CrashLoop, NoSessions, RecordsDeleted};
         use Severity::{Info, Warning};
         let severity = |period: Period, kind, minute: i64| {
-            let alert = period.adjust_alert(warning(kind, ""), minute * 60_000);
+            let alert = adjust_alert(period, warning(kind, ""), minute * 60_000);
             alert.map(|alert| alert.severity)
         };
         let tried = minutes(0, 9);

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sluice_raft::{Node, QueueRevision};
 use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec};
+use sluice_wire::admin::{Event, EventKind};
 use tokio::time::timeout;
 
-use crate::{Event, EventKind, Monitor};
+use crate::Monitor;
 
 /// How often the owners are compared. The registry reports changes of the queues themselves.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -45,15 +45,10 @@ impl Monitor {
         principal: Option<&PrincipalName>,
         detail: String,
     ) {
-        let name = self.parts.identity.name();
-        let Some(node) = self.registry().node(&name) else {
-            return;
-        };
-        let number = self.recorder.next_number.fetch_add(1, Ordering::Relaxed);
-        let id = format!("{:x}-{number}", node.id.incarnation.get());
-        let mut event = self.queue_event(id, queue, name, kind, detail);
-        event.principal = principal.cloned();
-        self.events().add(Arc::new(event), true);
+        self.add_own_event(|id, node| Event {
+            principal: principal.cloned(),
+            ..self.queue_event(id, queue, node, kind, detail)
+        });
     }
 
     /// All nodes derive the same events, with the same ids.

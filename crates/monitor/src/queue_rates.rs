@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_queues::QueueStatus;
 use sluice_types::QueueName;
-use utoipa::ToSchema;
+use sluice_wire::admin::QueueRate;
 
 use crate::Monitor;
 
@@ -18,17 +18,6 @@ const RETENTION_MS: i64 = 20 * 60_000;
 const FAILING_MS: i64 = 60_000;
 /// Fewer failures say nothing about a queue.
 const MIN_FAILURES: u64 = 3;
-
-/// The rates of a queue in an interval.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct QueueRate {
-    /// The end of the interval, in milliseconds since 1970-01-01 UTC.
-    pub at: i64,
-    /// Messages per second that were acknowledged.
-    pub finished: f64,
-    /// Deliveries per second that failed or were rejected.
-    pub failed: f64,
-}
 
 /// A request to a node for the rates of all queues. Only the first node has them.
 #[derive(Serialize, Deserialize)]

@@ -11,15 +11,16 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::StatusQuery;
 use sluice_queues::{QueueStatus, StuckMessage};
-use sluice_types::{QueueName, QueueSpec};
+use sluice_types::{QueueName, QueueSpec, counted};
+use sluice_wire::admin::{Alert, AlertKind, EventKind, MessageDetail, Severity};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::alerts::{self, Alert, MessageDetail, Severity, critical, info, warning};
+use crate::alerts::{self, critical, info, warning};
 use crate::backlogs::SHRINK_TIME;
 use crate::diagnosis::rounded;
 use crate::exchange::TIMEOUT;
 use crate::queue_rates::DeliveryHistory;
-use crate::{AlertKind, Backlog, EventKind, Monitor, OTHER, counted, millis, throttling};
+use crate::{Backlog, Monitor, OTHER, millis, throttling};
 
 /// After how many rounds a node has seen enough to find all alerts of queues.
 const WARM_UP_ROUNDS: u32 = 2;

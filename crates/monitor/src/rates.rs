@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use sluice_types::NodeName;
+use sluice_wire::admin::RateSample;
 use tokio::time::{Instant, sleep};
-use utoipa::ToSchema;
 
 use crate::{Monitor, NodeSnapshot};
 
@@ -16,40 +15,16 @@ const RETENTION_MS: i64 = 15 * 60_000;
 /// After this time, the samples of all nodes have arrived.
 const DELAY_MS: i64 = 3_000;
 
-/// What has happened in the 5 s before a time.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct RateSample {
-    /// The time, in milliseconds since 1970-01-01 UTC.
-    pub at: i64,
-    /// Records per second that were written to Kafka.
-    pub records_in: f64,
-    /// Records per second that sessions, queues and streams have delivered.
-    pub records_out: f64,
-    /// Requests per second that got an error, by code.
-    pub errors: BTreeMap<String, f64>,
-}
-
-impl RateSample {
-    /// Returns the totals of this process.
-    fn totals(node: NodeSnapshot) -> Self {
-        let records_out =
-            node.sessions.delivered_records + node.delivered_messages + node.streamed_records;
-        let errors = node.errors.by_code.into_iter();
-        Self {
-            records_in: node.producers.written_records as f64,
-            records_out: records_out as f64,
-            errors: errors.map(|(code, count)| (code, count as f64)).collect(),
-            ..Self::default()
-        }
-    }
-
-    fn add(&mut self, other: &Self, factor: f64) {
-        self.records_in += other.records_in * factor;
-        self.records_out += other.records_out * factor;
-        for (code, count) in &other.errors {
-            *self.errors.entry(code.clone()).or_default() += count * factor;
-        }
-        self.errors.retain(|_, rate| *rate != 0.0);
+/// Returns the totals of this process.
+fn totals(node: NodeSnapshot) -> RateSample {
+    let records_out =
+        node.sessions.delivered_records + node.delivered_messages + node.streamed_records;
+    let errors = node.errors.by_code.into_iter();
+    RateSample {
+        records_in: node.producers.written_records as f64,
+        records_out: records_out as f64,
+        errors: errors.map(|(code, count)| (code, count as f64)).collect(),
+        ..RateSample::default()
     }
 }
 
@@ -96,7 +71,7 @@ impl Monitor {
             // A timer may end a little early by the wall clock.
             let at = ((now + 100) / STEP_MS + 1) * STEP_MS;
             sleep(Duration::from_millis(at.abs_diff(now))).await;
-            let totals = RateSample::totals(self.snapshot());
+            let totals = totals(self.snapshot());
             let mut counts = totals.clone();
             counts.add(&before, -1.0);
             let mut sample = RateSample {

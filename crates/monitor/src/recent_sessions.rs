@@ -1,13 +1,13 @@
 //! Finds the sessions that exist or have ended recently, from which the monitor knows its groups.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use sluice_raft::Session;
 use sluice_types::{GroupId, PrincipalName};
+use sluice_wire::admin::{Event, EventKind, GroupReading};
 
-use crate::{Event, EventKind, GroupReading, Monitor};
+use crate::Monitor;
+use crate::groups::reading_of_session;
 
 /// For how many milliseconds after its last session a group is measured.
 const RETENTION_MS: i64 = 6 * 3_600_000;
@@ -26,7 +26,7 @@ impl RecentSession {
         Self {
             group: spec.group_id.clone(),
             principal: spec.principal.as_ref().map(|it| it.name.clone()),
-            reading: GroupReading::of(session),
+            reading: reading_of_session(session),
         }
     }
 
@@ -70,18 +70,14 @@ impl Monitor {
 
     /// Records that a request has deleted a group, which is then no longer measured.
     pub fn note_group_deleted(&self, group: &GroupId, principal: Option<&PrincipalName>) {
-        let Some(node) = self.registry().node(&self.parts.identity.name()) else {
-            return;
-        };
-        let number = self.recorder.next_number.fetch_add(1, Ordering::Relaxed);
         let who = principal.map_or("An operator", PrincipalName::as_str);
-        let event = Event {
-            id: format!("{:x}-{number}", node.id.incarnation.get()),
+        self.add_own_event(|id, node| Event {
+            id,
             at: self.now().as_millis(),
             kind: EventKind::GroupDeleted,
             reason: "requested".to_owned(),
             detail: format!("{who} has deleted the group {group} with its offsets."),
-            node: node.id.name,
+            node,
             consumer_id: None,
             group_id: Some(group.clone()),
             queue: None,
@@ -90,7 +86,6 @@ impl Monitor {
             reading: None,
             uncommitted: None,
             failed_record: None,
-        };
-        self.events().add(Arc::new(event), true);
+        });
     }
 }

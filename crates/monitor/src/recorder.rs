@@ -8,12 +8,12 @@ use prometheus::IntCounter;
 use sluice_actors::{EndReason, Sessions};
 use sluice_cluster::ownership::{DeleteReason, SessionChange};
 use sluice_raft::{NodeState, RegistryHandle, Session};
-use sluice_types::{Clock, Offsets, Partitions, PrincipalName};
+use sluice_types::{Clock, NodeId, Offsets, Partitions, PrincipalName};
+use sluice_wire::admin::{Event, EventKind, FailedRecord, GroupReading, Period};
 
 use crate::diagnosis::rounded;
-use crate::{
-    Event, EventKind, EventLog, FailedRecord, GroupReading, Period, SessionClients, millis,
-};
+use crate::groups::reading_of_session;
+use crate::{EventLog, SessionClients, millis};
 
 /// The most partitions that a text names.
 const MAX_NAMED: usize = 6;
@@ -55,7 +55,7 @@ impl Recorder {
         }
         let mut event = self.event(session, what);
         if let SessionChange::Ended(DeleteReason::FailedOn(at, offset)) = change
-            && GroupReading::of(session).topics.contains(&at.topic)
+            && reading_of_session(session).topics.contains(&at.topic)
         {
             event.detail =
                 format!("Its client has failed on offset {offset} of {at}, and deleted it.");
@@ -157,10 +157,15 @@ impl Recorder {
         }
     }
 
-    fn event(&self, session: &Session, (kind, reason, detail): What) -> Event {
+    /// Returns a new id for an event that this node has seen as `node`.
+    pub(crate) fn next_event_id(&self, node: &NodeId) -> String {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        format!("{:x}-{number}", node.incarnation.get())
+    }
+
+    fn event(&self, session: &Session, (kind, reason, detail): What) -> Event {
         let mut event = Event {
-            id: format!("{:x}-{number}", session.owner.incarnation.get()),
+            id: self.next_event_id(&session.owner),
             at: self.clock.now().as_millis(),
             kind,
             reason: reason.to_owned(),
@@ -189,7 +194,7 @@ impl Recorder {
             }
             event.reading = Some(GroupReading {
                 period: Some(period),
-                ..GroupReading::of(session)
+                ..reading_of_session(session)
             });
         }
         event

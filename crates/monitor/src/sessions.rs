@@ -1,7 +1,6 @@
 //! Describes the sessions of this node, from what they report each second.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,66 +8,17 @@ use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_kafka::LogPosition;
 use sluice_raft::Session;
-use sluice_types::{
-    AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicName, TopicPartition,
-};
+use sluice_types::{AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicPartition};
+use sluice_wire::admin::{ClientRequests, LiveSession, SessionPartition};
 use tokio::time::{Instant, sleep};
-use utoipa::ToSchema;
 
 use crate::diagnosis::{PATIENCE, Symptoms, diagnose};
 use crate::log_ends::LogEnds;
 use crate::record_ages::{Reader, ReaderPosition};
-use crate::{ClientRequests, Diagnosis, Monitor, millis};
+use crate::{Monitor, millis};
 
 /// For how many milliseconds a replaced poll points to a second client.
 const RECENT_MS: i64 = 30_000;
-
-/// The state of a running session, about a second ago.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct LiveSession {
-    /// How many partitions it has; `null` while it waits for its group.
-    #[schema(required)]
-    pub partitions: Option<usize>,
-    /// The records of its partitions that it has not committed, delivered or not. `null` if that
-    /// is not known: while it waits for its group, or cannot reach Kafka.
-    #[schema(required)]
-    pub lag_records: Option<i64>,
-    /// The age of the oldest of them, in milliseconds.
-    #[schema(required)]
-    pub lag_ms: Option<u64>,
-    /// The time since the last request that renewed the session, in milliseconds.
-    pub idle_ms: u64,
-    /// Whether a poll waits for records.
-    pub poll_waiting: bool,
-    /// The IP address of the client that got the last response.
-    #[schema(value_type = Option<String>, required)]
-    pub client_address: Option<IpAddr>,
-    /// The last requests that got an error.
-    #[schema(required)]
-    pub last_error: Option<ClientRequests>,
-    /// `null` if the session is well.
-    #[schema(required)]
-    pub diagnosis: Option<Diagnosis>,
-}
-
-/// A partition of a session.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct SessionPartition {
-    #[schema(value_type = String)]
-    pub topic: TopicName,
-    pub partition: i32,
-    /// What the session has committed last, or else where it began to read.
-    pub committed: i64,
-    /// The next offset that a poll returns.
-    pub position: i64,
-    /// The end of the log; `null` if it is not known, and then the lag is `null` too.
-    #[schema(required)]
-    pub end: Option<i64>,
-    #[schema(required)]
-    pub lag_records: Option<i64>,
-    #[schema(required)]
-    pub lag_ms: Option<u64>,
-}
 
 /// All that the owner knows about a session.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,60 +1,18 @@
 //! Counts what the workers of each queue have received from this node.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use sluice_types::{PrincipalName, QueueName, Timestamp};
-use utoipa::ToSchema;
+use sluice_types::{QueueName, Timestamp};
+use sluice_wire::queues::{Worker, WorkerId};
 
 /// For how many milliseconds after its last request a worker is listed.
 const RETENTION_MS: i64 = 15 * 60_000;
 /// Idle workers are forgotten each time that this many have been added.
 const MAX_IDLE: usize = 5_000;
 
-/// What tells workers apart. Those without a name that have the rest in common count as one.
-#[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
-)]
-pub struct WorkerId {
-    /// The `worker` of its requests; `null` if they have none.
-    #[schema(required)]
-    pub name: Option<String>,
-    /// `null` without access control.
-    #[schema(value_type = Option<String>, required)]
-    pub principal: Option<PrincipalName>,
-    /// The client's IP address. Behind a load balancer, set `http.trusted_proxies`.
-    #[schema(value_type = Option<String>, required)]
-    pub address: Option<IpAddr>,
-}
-
-/// A worker of a queue, and its requests for messages.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct Worker {
-    #[serde(flatten)]
-    #[schema(inline)]
-    pub id: WorkerId,
-    /// How many of its requests wait for messages now.
-    pub waiting: usize,
-    /// When its last request ended, in milliseconds since 1970-01-01 UTC.
-    pub last_at: i64,
-    /// How many messages it has received.
-    pub received: usize,
-}
-
-impl Worker {
-    /// Adds what the same worker has done at another node.
-    pub fn add(&mut self, other: Self) {
-        self.id = other.id;
-        self.waiting += other.waiting;
-        self.last_at = self.last_at.max(other.last_at);
-        self.received += other.received;
-    }
-
-    fn is_recent(&self, now: Timestamp) -> bool {
-        self.waiting > 0 || self.last_at > now.as_millis() - RETENTION_MS
-    }
+fn is_recent(worker: &Worker, now: Timestamp) -> bool {
+    worker.waiting > 0 || worker.last_at > now.as_millis() - RETENTION_MS
 }
 
 /// The workers of all queues.
@@ -79,7 +37,7 @@ impl QueueWorkers {
     ) {
         let Inner { workers, kept } = &mut *self.0.lock();
         if workers.len() >= *kept + MAX_IDLE {
-            workers.retain(|_, it| it.is_recent(now));
+            workers.retain(|_, it| is_recent(it, now));
             if workers.len() >= MAX_IDLE {
                 workers.retain(|_, it| it.waiting > 0);
             }
@@ -99,13 +57,15 @@ impl QueueWorkers {
     pub fn of(&self, queue: &QueueName, now: Timestamp) -> Vec<Worker> {
         let inner = self.0.lock();
         let workers = inner.workers.iter();
-        let recent = workers.filter(|((of, _), it)| of == queue && it.is_recent(now));
+        let recent = workers.filter(|((of, _), it)| of == queue && is_recent(it, now));
         recent.map(|(_, it)| it.clone()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     #[test]

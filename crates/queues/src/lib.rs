@@ -15,7 +15,7 @@
 //!     ├─ log.rs              the records of that log, and which of them count
 //!     ├─ dead_letters.rs     dead letters and copies as records
 //!     ├─ memory.rs           the shares of a node's memory
-//!     └─ storage.rs          what a queue needs from Kafka. `kafka.rs` implements it, and so does the simulation
+//!     └─ storage.rs          what a queue needs from Kafka. `kafka.rs` and `simulated_kafka.rs` implement it
 //! ```
 
 #![forbid(unsafe_code)]
@@ -45,6 +45,9 @@ mod replay;
 mod search;
 mod selector;
 mod shared;
+#[cfg(any(test, feature = "test-util"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod simulated_kafka;
 #[cfg(test)]
 mod simulation;
 mod state;
@@ -85,4 +88,4 @@ pub use sluice_wire::queues::{
 };
 pub use state::TenantId;
 pub use status::QueueStatus;
-pub use storage::{SharedClock, Storage};
+pub use storage::{OwnerStorage, SharedClock, Storage};

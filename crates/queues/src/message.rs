@@ -9,17 +9,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sluice_kafka::Record;
 use sluice_types::{QueueName, RecordHeaders, Timestamp};
+pub use sluice_wire::queues::{MAX_DELAY, MAX_HOLD, Outcome};
 
 use crate::delivery_time::{DELIVER_AT, DeliveryTime};
 use crate::state::{Id, SourceId, TenantId, Token};
 use crate::time::millis;
 use crate::{ReplayId, SharedClock};
-
-/// The longest time for which a worker can have a message.
-pub const MAX_HOLD: Duration = Duration::from_secs(12 * 3_600);
-
-/// The longest delay that a request can set.
-pub const MAX_DELAY: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 /// Adds the header that lets queues deliver a record only when `delay` has passed after `now`.
 pub fn add_delay_header(headers: &mut RecordHeaders, now: Timestamp, delay: Duration) {
@@ -191,21 +186,6 @@ pub enum Action {
 impl Action {
     /// The most characters of a reason.
     pub const MAX_REASON_LENGTH: usize = sluice_wire::queues::MAX_REASON_LENGTH;
-}
-
-/// The result of an action on a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Outcome {
-    /// The delivery log has the action. If the message became a dead letter, that is written next.
-    Confirmed,
-    /// The worker no longer has the message.
-    Expired,
-    /// The message has ended, but it is not known whether by this action. An earlier owner of the queue
-    /// may have stored it, or the message may have ended in another way.
-    Finished,
-    /// It is not known whether the delivery log has the action. The worker can send it again.
-    NotConfirmed,
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use sluice_types::{
     TopicId, TopicName, TopicPartition,
 };
 
+use crate::{ClusterIdentity, StoredQueue};
+
 /// A wall clock on which all nodes agree, as an interval that contains its time.
 pub trait SharedClock: Send + Sync + 'static {
     /// Returns a time that has certainly passed.
@@ -141,4 +143,29 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Returns the client id and the host of a member of the queue's group, if it has any.
     async fn group_member(&self) -> Result<Option<String>, Error>;
+}
+
+/// A [`Storage`] with what the owner checks and stores itself, outside of the engine.
+#[async_trait]
+pub trait OwnerStorage: Storage {
+    /// Checks that the delivery log exists, belongs to this cluster and can be written. Corrects its
+    /// settings, and returns what it says about the queue. A queue must not be opened before
+    /// this has succeeded.
+    ///
+    /// # Errors
+    /// [`NeedsRecovery`](crate::Error::NeedsRecovery), [`UnusableLog`](crate::Error::UnusableLog), and
+    /// those of Kafka.
+    async fn check_log(&self, cluster: &ClusterIdentity) -> Result<StoredQueue, crate::Error>;
+
+    /// Checks that the topic of a running queue's log still exists, and corrects its settings.
+    ///
+    /// # Errors
+    /// As [`check_log`](Self::check_log).
+    async fn recheck_log(&self) -> Result<(), crate::Error>;
+
+    /// Stores the configuration with which the queue runs.
+    async fn store_spec(&self, spec: &QueueSpec) -> Result<(), Error>;
+
+    /// Notes that the log has the queue's progress, so that its loss is not taken for a new queue.
+    async fn store_has_run(&self) -> Result<(), Error>;
 }

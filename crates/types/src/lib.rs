@@ -7,8 +7,10 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod claim;
 mod clock;
+mod compression;
 mod consumer_id;
 mod delivery_limits;
 mod filter;
@@ -28,13 +30,17 @@ mod queue_name;
 mod record;
 mod retry_policy;
 mod right;
+mod schema_ref;
 mod since;
 mod spec;
 mod start_override;
+mod text;
 mod topic;
 
+pub use access::{AccessMode, CredentialKind, PortKind};
 pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
+pub use compression::Compression;
 pub use consumer_id::{ConsumerId, ConsumerName, InstanceName};
 pub use delivery_limits::{DeliveryLimits, DeliveryRate};
 pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter};
@@ -54,10 +60,12 @@ pub use queue_name::{InvalidQueueName, QueueName};
 pub use record::{HeaderRef, OwnedRecord, RecordHeaders, RecordRef};
 pub use retry_policy::{MaxDeliveries, RetryPolicy};
 pub use right::{AdminRight, Right};
+pub use schema_ref::{InvalidSchemaRef, SchemaId, SchemaRef, SchemaReference};
 pub use since::{Since, in_lowest_version, in_version};
 pub use spec::{
-    AssignmentStrategy, Format, IsolationLevel, OffsetReset, ProtobufJson, ProtobufNames,
-    RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
+    AssignmentStrategy, Format, HeadersFormat, IsolationLevel, OffsetReset, ProtobufJson,
+    ProtobufNames, RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
 };
 pub use start_override::{OffsetAndMetadata, OverrideSource, StartOverride};
+pub use text::counted;
 pub use topic::{InvalidTopic, Partition, TopicId, TopicName, TopicPartition};

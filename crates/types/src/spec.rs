@@ -237,6 +237,16 @@ impl PartialEq for SessionSpec {
     }
 }
 
+/// The format of record headers in a response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum HeadersFormat {
+    /// `{"name":"value"}`. If a name is repeated, the last value is returned.
+    #[default]
+    Object,
+    /// `[{"key":"name","value":"value"}]`, with all headers in their order.
+    List,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use crate::prelude::*;
 
 const MAX_PARTITIONS: usize = 10_000;
 
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(Value) = Self::parse -> Vec<FieldError>)]
 pub struct ByPartition<T>(pub PartitionMap<T>);
 

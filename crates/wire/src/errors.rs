@@ -6,18 +6,21 @@ use std::ops::ControlFlow;
 use deserr::{
     DeserializeError, Deserr, ErrorKind, IntoValue, MergeWithError, ValueKind, ValuePointerRef,
 };
+use serde::Deserialize;
 use serde_json::Value;
+use utoipa::ToSchema;
 
 /// The most errors in one response. A body can have millions, and the text of an error can be a
 /// hundred times as long as what caused it.
 pub const MAX_FIELD_ERRORS: usize = 100;
 
-/// One invalid field of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An invalid field of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, ToSchema)]
 pub struct FieldError {
-    /// The field, as a path with dots within the body, or the name of a parameter or header.
+    /// The field, as a path within the body, or the name of a parameter or header.
     pub field: String,
-    /// What is wrong with the field. The text continues a sentence that begins with the field.
+    // The text continues a sentence that begins with the field.
+    /// What is wrong with the field.
     pub message: String,
 }
 
@@ -158,6 +161,17 @@ fn path(at: &ValuePointerRef) -> String {
         ValuePointerRef::Key { key, prev } => format!("{}.{key}", path(prev)),
         ValuePointerRef::Index { index, prev } => format!("{}[{index}]", path(prev)),
     }
+}
+
+/// Parses the value of one field, such as a flag of the command line.
+///
+/// # Errors
+/// What is wrong with the value, in the words of the API.
+pub fn parse_field<T: Deserr<FieldErrors>>(value: Value) -> Result<T, String> {
+    deserr::deserialize(value).map_err(|errors: FieldErrors| {
+        let messages = errors.0.into_iter().map(|error| error.message);
+        Vec::from_iter(messages).join("; ")
+    })
 }
 
 /// Returns the message for a value that is not what is expected.

@@ -15,8 +15,9 @@ use deserr::Deserr;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sluice_types::{
-    AssignmentMode, AssignmentStrategy, ConsumerId, Format, GroupId, IsolationLevel, Offset,
-    OffsetReset, Offsets, Partition, Partitions, ProtobufJson, ProtobufNames, QueueName, TopicName,
+    AssignmentMode, AssignmentStrategy, Compression, ConsumerId, Format, GroupId, HeadersFormat,
+    IsolationLevel, Offset, OffsetReset, Offsets, Partition, Partitions, ProtobufJson,
+    ProtobufNames, QueueName, SchemaRef, Timestamp, TopicName,
 };
 use utoipa::ToSchema;
 
@@ -48,7 +49,7 @@ pub fn parse_integer(value: &Value, range: RangeInclusive<i64>) -> Result<i64, S
     number.ok_or_else(|| must_be(format!("an integer from {min} to {max}"), value))
 }
 
-#[derive(Clone, Copy, Serialize, Deserr)]
+#[derive(Clone, Copy, Debug, Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub struct Integer<const MIN: i64, const MAX: i64>(pub i64);
 
@@ -106,7 +107,7 @@ impl<const MAX: usize> Limit<MAX> {
 }
 
 /// A boolean in a query.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize)]
 pub struct Flag(pub bool);
 
 inline_schema!(Flag = json!({"type": "boolean"}));
@@ -118,6 +119,16 @@ impl Deserr<FieldErrors> for Flag {
     ) -> Result<Self, FieldErrors> {
         parse_choice(value, at, &[("true", Self(true)), ("false", Self(false))])
     }
+}
+
+/// A place in the partitions of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogTime {
+    Earliest,
+    Latest,
+    #[serde(untagged)]
+    At(Timestamp),
 }
 
 /// A string of 1 to `MAX` characters.
@@ -149,7 +160,7 @@ pub const MAX_TOPICS: usize = 100;
 pub const MAX_SESSION_TOPICS: usize = sluice_types::SessionSpec::MAX_TOPICS;
 
 /// Distinct topics, in the client's order.
-#[derive(Deserr)]
+#[derive(Serialize, Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
 pub struct Topics(pub Vec<TopicName>);
 
@@ -540,4 +551,40 @@ pub struct Record {
     headers: Value,
     #[serde(flatten)]
     notes: PayloadNotes,
+}
+
+/// A schema in the schema registry: a subject, whose latest version is used, or an id. 1 to 512
+/// characters, without control characters. A name of digits only is an id, and so is a GUID.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+#[schema(value_type = String, min_length = 1, max_length = 512)]
+#[schema(pattern = "^[^\\x00-\\x1f\\x7f]+$")]
+pub struct SchemaName(pub SchemaRef);
+
+impl Serialize for SchemaName {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl SchemaName {
+    fn parse(text: &str) -> Result<Self, String> {
+        parse_text(text).map(Self)
+    }
+}
+
+/// The full name of a Protobuf message type.
+pub type MessageType = Text<512>;
+
+choice! {
+    /// How batches of records are compressed.
+    pub ApiCompression(Compression) as "Compression" {
+        None = "none", Gzip = "gzip", Snappy = "snappy", Lz4 = "lz4", Zstd = "zstd",
+    }
+}
+
+choice! {
+    /// How the headers of a record are returned. `object`: by name, and if a name is repeated only the
+    /// last one; `list`: all, in order.
+    pub ApiHeadersFormat(HeadersFormat) as "HeadersFormat" { Object = "object", List = "list" }
 }

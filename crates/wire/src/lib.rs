@@ -1,9 +1,16 @@
-//! Defines the requests and responses that a node and the command line share. Each type is its JSON, its
-//! schema in the OpenAPI document and, in a request, its parser. It has no I/O.
+//! Defines the requests and responses of the API. Each type is its JSON, its schema in the OpenAPI
+//! document and, in a request, its parser. It has no I/O.
+//!
+//! The query, body and response of every path below `/api/` and of the probes are declared here, and
+//! only here: the handlers, the command line, the monitor and the engine of queues all use these types.
+//! The APIs with conventions of their own (`ingest`, `one_call` and `rest_proxy`) keep theirs beside
+//! their handlers. A check that needs a part of a node belongs to the handler.
 //!
 //! ```text
-//! queues/, topics.rs             the bodies and queries of these APIs
-//! fields.rs, by_partition.rs     the types of fields that several APIs use
+//! sessions/, queues/, admin/     the types of these APIs
+//! produce.rs, transactions.rs, topics.rs, streams.rs, schemas.rs, access.rs, health.rs   likewise
+//! problem/                       error responses, and their codes
+//! fields.rs, by_partition.rs, filter.rs   the types of fields that several APIs use
 //! schema.rs                      gives such a type its schema
 //! errors.rs                      what is wrong with the fields of a request
 //! ```
@@ -11,12 +18,22 @@
 
 #![forbid(unsafe_code)]
 
+pub mod access;
+pub mod admin;
 pub mod by_partition;
 pub mod errors;
 pub mod fields;
+pub mod filter;
+pub mod health;
+pub mod problem;
+pub mod produce;
 pub mod queues;
 pub mod schema;
+pub mod schemas;
+pub mod sessions;
+pub mod streams;
 pub mod topics;
+pub mod transactions;
 
 /// What nearly every module needs.
 mod prelude {

@@ -132,6 +132,7 @@ impl App {
         let state = Arc::new(AppState::new(
             services,
             security.peers.clone(),
+            security.peers.resolver.clone(),
             limits.streams,
             options.is_dev,
         )?);

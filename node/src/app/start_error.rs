@@ -3,10 +3,9 @@
 use std::io;
 use std::net::SocketAddr;
 
+use sluice_cli::exit_status::{EXIT_INTERNAL, EXIT_VOLUME};
 use sluice_http::tls::TlsError;
 use sluice_raft::VolumeError;
-
-use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_VOLUME};
 
 /// The reason why a node did not start.
 #[derive(Debug, thiserror::Error)]

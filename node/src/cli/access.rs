@@ -11,6 +11,8 @@ use sluice_access_rules::{ApiKey, Explanation, KeyHash, Mode, Rules, section_hea
 use sluice_admission::load_rules;
 use sluice_admission::webhook::read_secrets;
 use sluice_api::check_ingest_query;
+use sluice_cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED};
+use sluice_cli::terminal::{print_stderr, print_stdout};
 use sluice_runtime::telemetry;
 use sluice_types::{
     AdminRight, Clock, GroupId, Principal, PrincipalName, QueueName, Right, RoleName, SystemClock,
@@ -18,9 +20,7 @@ use sluice_types::{
 };
 use toml::Value;
 
-use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED};
 use crate::cli::report_mistake;
-use crate::cli::terminal::{print_stderr, print_stdout};
 
 /// The subcommands of `sluice key`.
 #[derive(Debug, Subcommand)]

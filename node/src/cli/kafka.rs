@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use sluice_cli::Table;
+use sluice_cli::exit_status::{EXIT_MISSING, EXIT_SUCCESS, EXIT_UNAVAILABLE};
+use sluice_cli::terminal::{print_stderr, print_stdout};
 use sluice_cluster::kafka_check::{self, Report, Resources};
 use sluice_config::{Config, Flags};
 use sluice_types::{GroupId, QueueName, TopicName};
-
-use super::exit_status::{EXIT_MISSING, EXIT_SUCCESS, EXIT_UNAVAILABLE};
-use super::table::Table;
-use super::terminal::{print_stderr, print_stdout};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KafkaCommand {

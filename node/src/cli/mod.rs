@@ -1,26 +1,14 @@
-//! Parses the command line, and runs a node or another command.
+//! Parses the command line, and runs a node or another command. Those that are clients of a node are in
+//! [`sluice_cli`].
 
 mod access;
-mod admin_port;
 mod dev;
 #[cfg(test)]
 mod docs_page;
-pub(crate) mod exit_status;
-mod follow;
-mod groups;
 mod kafka;
-mod produce;
-mod queues;
 mod recover;
 mod registry;
-mod runbook;
-mod sessions;
 mod signals;
-mod status;
-mod table;
-mod terminal;
-mod time;
-mod topics;
 
 use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
@@ -31,17 +19,17 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use futures::FutureExt;
+use sluice_cli::exit_code;
+use sluice_cli::exit_status::{
+    EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_SUCCESS, EXIT_TOO_OLD, EXIT_USAGE, EXIT_VOLUME,
+};
+use sluice_cli::terminal::{check_output, final_status, print_stdout};
 use sluice_cluster::FatalError;
 use sluice_config::{Config, ConfigErrors, Env, Flags};
 use sluice_runtime::{Deadline, telemetry};
 use sluice_types::TopicName;
 
 use self::access::{AccessCommand, KeyCommand};
-use self::admin_port::{AdminPort, Client, Failure, exit_code};
-use self::exit_status::{
-    EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_SUCCESS, EXIT_TOO_OLD, EXIT_USAGE, EXIT_VOLUME,
-};
-use self::terminal::{check_output, final_status, print_stdout};
 use crate::app::{App, Options, RunningNode};
 
 /// An HTTP proxy in front of Apache Kafka
@@ -64,22 +52,8 @@ enum CliCommand {
     /// Compiles schemas and validates records for the node that starts this process
     #[command(hide = true)]
     SchemaWorker,
-    /// Shows whether the cluster is healthy, its alerts, its nodes and its heaviest principals
-    Status(status::Args),
-    /// Explains an alert, or all of them
-    Runbook { alert: Option<String> },
-    /// Lists the sessions with their lag, explains one, or ends it
-    Sessions(sessions::Args),
-    /// Lists, shows and deletes consumer groups, and resets their offsets
-    Groups(groups::Args),
-    /// Manages queues, their messages and their dead letters
-    Queues(Box<queues::Args>),
-    /// Lists, shows and creates topics
-    Topics(topics::Args),
-    /// Writes each line of standard input to a topic
-    Produce(produce::Args),
-    /// Prints a topic's records as they arrive: partition/offset, key, value and headers
-    Follow(follow::Args),
+    #[command(flatten)]
+    Client(sluice_cli::Command),
     /// Creates a new cluster from one node, after a majority was lost
     Recover(recover::Args),
     /// Copies the sessions and queues of a stopped cluster into a new one
@@ -177,14 +151,7 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
             ExitCode::from(EXIT_INTERNAL)
         }
         // These commands print to the terminal. They do not write a log.
-        CliCommand::Status(args) => run_client(&args.port, &args, status::run),
-        CliCommand::Sessions(args) => run_client(&args.port, &args, sessions::run),
-        CliCommand::Groups(args) => run_client(&args.port, &args, groups::run),
-        CliCommand::Queues(args) => run_client(&args.port, args.as_ref(), queues::run),
-        CliCommand::Topics(args) => run_client(&args.port, &args, topics::run),
-        CliCommand::Produce(args) => run_client(&args.port, &args, produce::run),
-        CliCommand::Follow(args) => run_client(&args.port, &args, follow::run),
-        CliCommand::Runbook { alert } => runbook::run(alert.as_deref()),
+        CliCommand::Client(command) => run_on_runtime(command.run()),
         CliCommand::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "sluice", &mut script);
@@ -214,15 +181,6 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
         CliCommand::Key(command) => access::run_key(&command),
         CliCommand::Access(command) => access::run_access(&command)?,
     })
-}
-
-/// Runs a command that is a client of a node.
-fn run_client<A>(
-    port: &AdminPort,
-    args: &A,
-    command: impl AsyncFnOnce(&Client, &A) -> Result<(), Failure>,
-) -> ExitCode {
-    run_on_runtime(port.run(async |client| command(client, args).await))
 }
 
 fn dev(args: &dev::Args, env: &Env) -> Result<ExitCode, ExitCode> {

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use sluice_cli::Failure;
+use sluice_cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
+use sluice_cli::terminal::print_stdout;
 use sluice_config::{Config, Flags, HostPort};
 use sluice_raft::{ConsensusError, RaftMember, RestoredCluster, VolumeError};
 use sluice_types::{Clock, SystemClock};
 
 use crate::app;
-use crate::cli::admin_port::Failure;
-use crate::cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
-use crate::cli::terminal::print_stdout;
 
 /// The flags of `sluice recover`.
 #[derive(Clone, Debug, clap::Args)]

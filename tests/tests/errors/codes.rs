@@ -46,7 +46,7 @@ fn every_code_is_provoked_by_a_test() {
     let provoked = expected_by_tests();
     for info in Code::ALL.map(Code::info) {
         let code = info.code;
-        let status = info.status.as_u16();
+        let status = info.status;
         let is_provoked = provoked.contains(&(status, code.to_owned()));
         let is_fault = UNTESTED_CODES.contains(&code);
         assert!(

@@ -32,7 +32,7 @@ async fn check_response(node: &TestNode, request: &[u8]) -> Result<u16, String> 
         .parse()
         .map_err(|_| format!("no status: {response:?}"))?;
     let refused_as_http = matches!(status, 400 | 431) && response.contains("content-length: 0\r\n");
-    let known = |code: &Code| code.info().status.as_u16() == status;
+    let known = |code: &Code| code.info().status == status;
     let expected = matches!(status, 200 | 202 | 204) || Code::ALL.iter().any(known);
     if status == 500 || !expected {
         return Err(response);

@@ -1,11 +1,12 @@
 //! Lists the cluster's alerts, and returns the recent history of backlogs.
 
-use sluice_monitor::{
-    Alert, AlertsQuery, Backlog, BacklogSample, QueueRate, QueueRateHistoryQuery,
+use sluice_monitor::{AlertsQuery, Backlog, QueueRateHistoryQuery, alerts_of_cluster};
+use sluice_wire::admin::{
+    Alert, AlertList, AlertQuery, BacklogCurve, BacklogQuery, BacklogSample, QueueRate,
 };
 
 use super::scope::{Scope, serve_scoped};
-use super::{ListLimit, Query, ask_all, is_selected};
+use super::{Query, ask_all, is_selected};
 use crate::prelude::*;
 use crate::queues::description::may_read;
 
@@ -28,26 +29,6 @@ operation! {
     }
 }
 
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct AlertQuery {
-    /// Only alerts of this group and its sessions, or of the queue with its name
-    group_id: Option<Text<255>>,
-    /// Only alerts of this queue
-    queue: Option<Text<255>>,
-    /// The most alerts, {min} to {max}; by default {default}
-    limit: ListLimit,
-}
-
-/// A list of alerts.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"alerts": [{"kind": "no_workers", "severity": "warning", "detail": "It has 5,000 messages and no worker.", "nodes": [], "group_id": null, "queue": "thumbnails", "consumer_id": null, "principal": null}], "total": 1}))]
-pub struct AlertList {
-    pub alerts: Vec<Alert>,
-    /// How many alerts match, also beyond `limit`.
-    pub total: usize,
-}
-
 pub(super) fn of_node(state: &AppState, _: &AlertsQuery) -> Option<Vec<Alert>> {
     state.monitor.latest_alerts()
 }
@@ -61,7 +42,7 @@ async fn of_cluster(request: &RequestContext) -> Vec<Alert> {
         responses.push((own, state.monitor.latest_alerts()));
     }
     responses.extend(silent.into_iter().map(|node| (node, None)));
-    Alert::of_cluster(responses)
+    alerts_of_cluster(responses)
 }
 
 async fn list(
@@ -102,23 +83,6 @@ operation! {
         operation_id = "backlog",
         responses((status = 200, description = "The backlog", body = BacklogCurve)),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct BacklogQuery {
-    /// A group or a queue; Kafka does not let them have the same name
-    name: Option<ApiGroupId>,
-}
-
-/// A backlog over time.
-#[derive(Default, Serialize, ToSchema)]
-#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records": 701}, {"at": 1704537630000i64, "records": null}], "rates": []}))]
-pub(super) struct BacklogCurve {
-    /// The oldest first, at irregular times. Empty if nothing was measured.
-    pub(super) samples: Vec<BacklogSample>,
-    /// For a queue, how many deliveries have finished and failed, the oldest first. Otherwise empty.
-    pub(super) rates: Vec<QueueRate>,
 }
 
 pub(super) fn queue_rates(state: &AppState, query: &QueueRateHistoryQuery) -> Vec<QueueRate> {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use futures::{Stream, stream};
 use sluice_access_rules::Rules;
-use sluice_monitor::{Event, EventKind, Monitor};
+use sluice_monitor::Monitor;
+use sluice_wire::admin::{Event, EventKind, EventList, EventQuery};
 use tokio::sync::watch;
 
 use super::scope::{Scope, serve_scoped};
-use super::{ListLimit, Query, is_selected};
+use super::{Query, is_selected};
 use crate::prelude::*;
 
 /// For how many milliseconds before its last event a resumed stream repeats the events. Those of
@@ -29,25 +30,6 @@ operation! {
         operation_id = "listEvents",
         responses((status = 200, description = "The events", body = EventList)),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct EventQuery {
-    /// Only events of the sessions with this full id or name
-    consumer_id: Option<Text<2_000>>,
-    /// Only events of the sessions of this group
-    group_id: Option<Text<255>>,
-    /// Only events of this queue
-    queue: Option<Text<255>>,
-    /// Only events of this node, its sessions and its queues
-    node: Option<Text<255>>,
-    /// Only these kinds of events, with commas, such as `expired,ended`
-    kind: Option<Text<1_000>>,
-    /// Only events at or after this time, in milliseconds since 1970-01-01 UTC
-    since: Option<Limit<253_402_300_799_000>>,
-    /// The most past events, {min} to {max}; by default {default}
-    limit: ListLimit,
 }
 
 /// A query that is cheap to apply, because that is done while the log is locked.
@@ -84,14 +66,6 @@ impl EventFilter {
                 .as_ref()
                 .is_none_or(|kinds| kinds.contains(&event.kind))
     }
-}
-
-/// A list of events.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"events": [{"id": "5f0c9e2a41d37b86-7", "at": 1704537600000i64, "kind": "taken_over", "reason": "owner_lost", "detail": "Taken over from sluice-2, which was lost.", "node": "sluice-0", "consumer_id": "demo-1", "group_id": "demo", "queue": null, "principal": null}]}))]
-pub struct EventList {
-    #[schema(value_type = Vec<Event>)]
-    pub events: Vec<Arc<Event>>,
 }
 
 async fn list(

@@ -1,13 +1,15 @@
 //! Lists consumer groups with their lag, and describes one with its members.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use sluice_kafka::admin::MemberDescription;
-use sluice_monitor::GroupPartition;
+use sluice_wire::admin::{
+    GroupDescription, GroupList, GroupMember, GroupQuery, ListedGroup, NativeGroups,
+};
 
+use super::Query;
 use super::scope::{Scope, serve_scoped};
-use super::{ListLimit, PageNumber, Query};
 use crate::prelude::*;
 
 operation! {
@@ -25,48 +27,6 @@ operation! {
         operation_id = "listGroups",
         responses((status = 200, description = "A page of groups", body = GroupList)),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct GroupQuery {
-    /// Only groups with this text in their id or their topics
-    search: Option<Text<255>>,
-    /// The most groups in the page, {min} to {max}; by default {default}
-    limit: ListLimit,
-    /// The number of the page; by default 1
-    page: Option<PageNumber>,
-    /// Whether to ask Kafka for its other consumer groups too; by default `false`
-    native: Option<Flag>,
-}
-
-/// A page of the list of groups.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"groups": [{"group_id": "demo", "topics": ["orders"], "sessions": 0, "lag_records": 5000, "lag_ms": 95000}], "total": 1, "measured_at": 1704537600000i64}))]
-pub struct GroupList {
-    pub groups: Vec<ListedGroup>,
-    /// How many groups match, in all pages.
-    pub total: usize,
-    /// When the lag was measured, in milliseconds since 1970-01-01 UTC; `null` before the first time.
-    #[schema(required)]
-    pub measured_at: Option<i64>,
-    /// Only with `native=true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub native: Option<NativeGroups>,
-}
-
-/// The consumer groups in Kafka that have no recent session, and are not queues. With access control,
-/// only those that you may use.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-pub struct NativeGroups {
-    /// The first `limit` of those whose id contains `search`, sorted.
-    pub group_ids: Vec<ApiGroupId>,
-    /// How many match, also beyond `limit`.
-    pub total: usize,
-    /// Why they cannot be listed, or `null`.
-    #[schema(required)]
-    pub error: Option<String>,
 }
 
 async fn native_groups(
@@ -105,22 +65,6 @@ async fn native_groups(
         group_ids: groups.into_iter().take(limit).map(ApiGroupId).collect(),
         error: None,
     }
-}
-
-/// A group in the list of groups.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ListedGroup {
-    pub group_id: ApiGroupId,
-    #[schema(value_type = Vec<ApiTopicName>)]
-    pub topics: BTreeSet<TopicName>,
-    /// How many sessions it has now.
-    pub sessions: usize,
-    /// The records after its committed offsets; `null` if Kafka has not told.
-    #[schema(required)]
-    pub lag_records: Option<i64>,
-    /// The age of the oldest of them, in milliseconds.
-    #[schema(required)]
-    pub lag_ms: Option<u64>,
 }
 
 async fn list(
@@ -184,31 +128,6 @@ operation! {
         params(("group" = ApiGroupId, Path, description = "The group")),
         responses((status = 200, description = "The group", body = GroupDescription)),
     }
-}
-
-/// A consumer group.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}]}))]
-pub struct GroupDescription {
-    pub group_id: ApiGroupId,
-    /// `null` with the broker of `sluice dev`, which cannot list them.
-    #[schema(required)]
-    pub members: Option<Vec<GroupMember>>,
-    pub partitions: Vec<GroupPartition>,
-}
-
-/// A member of a consumer group.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct GroupMember {
-    pub member_id: String,
-    /// The session behind the member; `null` for another Kafka client.
-    #[schema(value_type = Option<String>, required)]
-    pub consumer_id: Option<ConsumerId>,
-    pub client_id: String,
-    /// The address from which it connects to Kafka. For a session, it is empty on the client port.
-    pub host: String,
-    #[schema(value_type = BTreeMap<ApiTopicName, Vec<ApiPartition>>)]
-    pub assignment: Partitions,
 }
 
 pub(super) fn group_in_path(request: &RequestContext) -> Result<GroupId, Problem> {

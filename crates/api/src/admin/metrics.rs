@@ -2,7 +2,7 @@
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
-use sluice_monitor::RateSample;
+use sluice_wire::admin::Rates;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -54,14 +54,6 @@ operation! {
         operation_id = "rates",
         responses((status = 200, description = "The rates", body = Rates)),
     }
-}
-
-/// The rates of the cluster.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records_in": 120.4, "records_out": 240.8, "errors": {"superseded": 0.2}}]}))]
-struct Rates {
-    /// The oldest first.
-    samples: Vec<RateSample>,
 }
 
 async fn rates(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {

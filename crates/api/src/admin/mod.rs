@@ -1,20 +1,18 @@
 //! Serves operators: alerts, metrics, sessions, groups, streams, events and nodes. With access rules,
 //! the client port serves a part of this to every principal, within its scope.
 
-pub(crate) mod alerts;
-pub mod cluster_response;
+mod alerts;
 mod delete_group;
-pub(crate) mod events;
-pub(crate) mod groups;
+mod events;
+mod groups;
 mod metrics;
 mod nodes;
-pub(crate) mod reset_offsets;
+mod reset_offsets;
 pub(crate) mod scope;
 mod session_name;
-pub(crate) mod session_response;
 mod sessions;
 mod streams;
-pub(crate) mod usage;
+mod usage;
 
 use sluice_cluster::operations::{OperatorSeek, PeerCall, ask_living_nodes};
 use sluice_cluster::reset_offsets::LostCommitsQuery;
@@ -125,25 +123,6 @@ impl<T: sluice_http::input::RequestType> Input for Query<T> {
         RequiredRights::default()
     }
 }
-
-/// The most entries in a page: {min} to {max}, by default {default}.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors, from(Limit<1_000>) = ListLimit)]
-#[schema(default = 100)]
-struct ListLimit(Limit<1_000>);
-
-impl ListLimit {
-    fn get(&self) -> usize {
-        self.0.0.get()
-    }
-
-    /// Returns how many entries come before a page. The first page has the number 1.
-    fn start_of(&self, page: Option<&PageNumber>) -> usize {
-        page.map_or(0, |page| page.0.get() - 1) * self.get()
-    }
-}
-
-type PageNumber = Limit<1_000_000>;
 
 /// Returns whether a filter is absent or equal to the value.
 fn is_selected(filter: Option<&Text<255>>, value: Option<&str>) -> bool {

@@ -1,10 +1,13 @@
 //! Reports and changes the nodes of the cluster, for operators.
 
-use sluice_cluster::NodeAdminError;
-use sluice_cluster::operations::PeerCall;
-use sluice_raft::agent::NodeChangeError;
+use std::collections::BTreeMap;
 
-use crate::admin::cluster_response::{ClusterResponse, NodeStatus};
+use sluice_cluster::operations::PeerCall;
+use sluice_cluster::{NodeAdminError, UNUSED_ADDRESS};
+use sluice_raft::NodeState;
+use sluice_raft::agent::{NodeChangeError, NodeReport, Role};
+use sluice_wire::admin::{ClusterNode, ClusterNodeRole, ClusterNodeState, ClusterResponse};
+
 use crate::prelude::*;
 
 operation! {
@@ -19,6 +22,14 @@ operation! {
         operation_id = "cluster",
         responses((status = 200, description = "The cluster and its nodes", body = ClusterResponse)),
     }
+}
+
+/// What a node says about itself, beyond what the registry knows.
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeStatus {
+    /// The fingerprint of its access rules.
+    access_rules: String,
+    is_busy: bool,
 }
 
 /// A request to a node for its [`NodeStatus`].
@@ -45,7 +56,45 @@ async fn show(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
     let asking = request.ask_nodes(&nodes, &NodeStatusQuery, status, RequestStep::AskNodes);
     let responses = asking.await.into_iter();
     let statuses = responses.filter_map(|(name, response)| Some((name, response?)));
-    Reply::json(&ClusterResponse::new(report, &statuses.collect()))
+    let statuses = BTreeMap::from_iter(statuses);
+    let nodes = report.nodes.into_iter().map(|node| {
+        let status = statuses.get(&node.node.id.name);
+        describe_node(node, status)
+    });
+    Reply::json(&ClusterResponse {
+        id: report.id.map(|id| id.to_string()),
+        leader: report.leader,
+        term: report.term,
+        nodes: nodes.collect(),
+    })
+}
+
+fn describe_node(report: NodeReport, status: Option<&NodeStatus>) -> ClusterNode {
+    let is_busy = status.is_some_and(|status| status.is_busy);
+    let millis = |lease: std::time::Duration| u64::try_from(lease.as_millis());
+    let address = report.node.address.to_string();
+    ClusterNode {
+        name: report.node.id.name.to_string(),
+        address: (address != UNUSED_ADDRESS).then_some(address),
+        state: match report.node.state {
+            NodeState::Alive if report.node.is_excluded => ClusterNodeState::Excluded,
+            NodeState::Alive if is_busy => ClusterNodeState::Busy,
+            NodeState::Alive => ClusterNodeState::Alive,
+            NodeState::Draining => ClusterNodeState::Draining,
+            NodeState::Dead => ClusterNodeState::Dead,
+        },
+        role: report.role.map(|role| match role {
+            Role::Leader => ClusterNodeRole::Leader,
+            Role::Voter => ClusterNodeRole::Voter,
+            Role::Learner => ClusterNodeRole::Learner,
+        }),
+        sessions: report.session_count,
+        version: report.node.release,
+        applied: report.applied,
+        lease_ms: report.lease.and_then(|lease| millis(lease).ok()),
+        access_rules: status.map(|status| status.access_rules.clone()),
+        left: report.has_left,
+    }
 }
 
 operation! {

@@ -6,13 +6,16 @@ use std::collections::{BTreeMap, HashMap};
 use serde::Deserialize;
 use sluice_cluster::operations::PeerCall;
 use sluice_cluster::ownership::{DeleteReason, Error};
-use sluice_monitor::{Cause, Event, LiveSession, SessionDetail};
+use sluice_monitor::SessionDetail;
 use sluice_raft::Session;
+use sluice_wire::admin::{
+    ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListCursor, ListedConsumer, LiveSession,
+    SessionOrder,
+};
 
 use super::scope::{Scope, serve_scoped};
 use super::session_name::{SessionName, find_named};
-use super::session_response::{ConsumerList, InspectedConsumer, ListedConsumer};
-use super::{ListLimit, PageNumber, Query, ask_all, is_selected};
+use super::{Query, ask_all, is_selected};
 use crate::prelude::*;
 use crate::sessions::delete;
 
@@ -28,81 +31,10 @@ operation! {
     LIST: GET "/api/consumers" => serve_scoped(list),
     access: AdminOrPrincipals(Read),
     errors: &[&[KafkaTimeout]],
-    query: ListQuery,
+    query: ConsumerQuery,
     openapi: {
         operation_id = "list",
         responses((status = 200, description = "A page of sessions", body = ConsumerList)),
-    }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct ListQuery {
-    /// Only sessions of this consumer group; by default all sessions
-    group_id: Option<ApiGroupId>,
-    /// Only sessions that subscribe to this topic
-    topic: Option<ApiTopicName>,
-    /// Only sessions of this principal
-    principal: Option<Text<255>>,
-    /// Only sessions on this node
-    node: Option<Text<255>>,
-    /// Only sessions with this text in their id, group, topics, principal, node or client address
-    search: Option<Text<255>>,
-    /// Only sessions with this diagnosis
-    cause: Option<ApiCause>,
-    /// The order; by default `id`
-    sort: Option<ApiOrder>,
-    /// The most sessions in the page, {min} to {max}; by default {default}
-    limit: ListLimit,
-    /// The number of the page; by default 1
-    page: Option<PageNumber>,
-    /// The `next_cursor` of the previous page. Unlike `page`, it skips no session when others end
-    cursor: Option<ListCursor>,
-}
-
-/// The `next_cursor` of the last page. It has no example, because a page would send that with the
-/// first request.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-#[schema(value_type = String, min_length = 1, max_length = 2000)]
-#[schema(pattern = "^[^\\x00-\\x1f\\x7f]+$")]
-struct ListCursor(ConsumerId);
-
-impl ListCursor {
-    fn parse(text: &str) -> Result<Self, String> {
-        let id = text.parse().map(Self);
-        id.map_err(|_| {
-            "must be the next_cursor of the previous page, which has no control characters"
-                .to_owned()
-        })
-    }
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Order {
-    Id,
-    Lag,
-    LagTime,
-    Idle,
-    Cause,
-}
-
-choice! {
-    /// The order of sessions. `id` ascends. `lag_records`, `lag_ms` and `idle_ms` begin with the
-    /// highest value, and `cause` with the most serious diagnosis.
-    ApiOrder(Order) as "SessionOrder" {
-        Id = "id", Lag = "lag_records", LagTime = "lag_ms", Idle = "idle_ms", Cause = "cause",
-    }
-}
-
-choice! {
-    /// A diagnosis of sessions.
-    ApiCause(Cause) as "CauseFilter" {
-        KafkaUnreachable = "kafka_unreachable", KafkaError = "kafka_error", SharedId = "shared_id",
-        CrashLoop = "crash_loop", Joining = "joining", Throttled = "throttled",
-        NotPolling = "not_polling", Hanging = "hanging",
-        NotCommitting = "not_committing", OpenTransaction = "open_transaction",
-        Blocked = "blocked", TooSlow = "too_slow", NoPartitions = "no_partitions",
     }
 }
 
@@ -142,24 +74,38 @@ pub(super) fn session_detail(state: &AppState, query: &SessionQuery) -> Option<S
     state.monitor.session_detail(&query.0)
 }
 
-impl ListQuery {
-    fn selects(&self, session: &Session, live: Option<&LiveSession>) -> bool {
-        let spec = &session.spec;
-        let node = session.owner.name.as_str();
-        let principal = spec.principal.as_ref().map(|by| by.name.as_str());
-        let has_text = |Text(text): &Text<255>| {
-            let address = live.and_then(|live| Some(live.client_address?.to_string()));
-            let name = session.id.name();
-            let names = [session.id.as_str(), &name, spec.group_id.as_str(), node].into_iter();
-            let names = names.chain(spec.topics.iter().map(|topic| topic.as_str()));
-            let mut names = names.chain(principal).chain(address.as_deref());
-            names.any(|name| name.contains(text))
-        };
-        let topic = self.topic.as_ref();
-        topic.is_none_or(|topic| spec.topics.contains(&topic.0))
-            && is_selected(self.principal.as_ref(), principal)
-            && is_selected(self.node.as_ref(), Some(node))
-            && self.search.as_ref().is_none_or(has_text)
+fn selects(query: &ConsumerQuery, session: &Session, live: Option<&LiveSession>) -> bool {
+    let spec = &session.spec;
+    let node = session.owner.name.as_str();
+    let principal = spec.principal.as_ref().map(|by| by.name.as_str());
+    let has_text = |Text(text): &Text<255>| {
+        let address = live.and_then(|live| Some(live.client_address?.to_string()));
+        let name = session.id.name();
+        let names = [session.id.as_str(), &name, spec.group_id.as_str(), node].into_iter();
+        let names = names.chain(spec.topics.iter().map(|topic| topic.as_str()));
+        let mut names = names.chain(principal).chain(address.as_deref());
+        names.any(|name| name.contains(text))
+    };
+    let topic = query.topic.as_ref();
+    topic.is_none_or(|topic| spec.topics.contains(&topic.0))
+        && is_selected(query.principal.as_ref(), principal)
+        && is_selected(query.node.as_ref(), Some(node))
+        && query.search.as_ref().is_none_or(has_text)
+}
+
+fn listed(session: &Session, live: Option<LiveSession>) -> ListedConsumer {
+    let spec = &session.spec;
+    ListedConsumer {
+        consumer_id: session.id.clone(),
+        created_at: session.created_at.as_millis(),
+        epoch: session.epoch.get(),
+        group_id: spec.group_id.clone(),
+        mode: (&session.mode).into(),
+        owner: session.owner.name.clone(),
+        principal: spec.principal.as_ref().map(|by| by.name.clone()),
+        session_timeout_ms: spec.session_timeout.as_millis().try_into().unwrap_or(0),
+        topics: spec.topics.clone(),
+        live,
     }
 }
 
@@ -190,7 +136,7 @@ async fn cluster_sessions(request: &RequestContext) -> ClusterSessions {
 async fn list(
     request: &RequestContext,
     scope: &Scope,
-    Query(query): Query<ListQuery>,
+    Query(query): Query<ConsumerQuery>,
 ) -> Result<ConsumerList, Problem> {
     let reported = scope.gather(cluster_sessions(request)).await;
     let sessions = scope.sessions(query.group_id.as_ref().map(|id| &id.0));
@@ -200,7 +146,7 @@ async fn list(
     for session in &sessions {
         let live = reported.by_node.get(&session.owner.name);
         let live = live.and_then(|of_node| of_node.get(&session.id));
-        if query.selects(session, live) {
+        if selects(&query, session, live) {
             if let Some(cause) = cause_of(live) {
                 *causes.entry(cause).or_default() += 1;
             }
@@ -210,25 +156,25 @@ async fn list(
         }
     }
     let total = rows.len();
-    let order = query.sort.map_or(Order::Id, |order| order.0);
+    let order = query.sort.map_or(SessionOrder::Id, |order| order.0);
     if let Some(ListCursor(after)) = &query.cursor {
         rows.retain(|(session, _)| session.id > *after);
     }
     match order {
-        Order::Id => {}
-        Order::Lag => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_records))),
-        Order::LagTime => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_ms))),
-        Order::Idle => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.idle_ms))),
-        Order::Cause => rows.sort_by_key(|row| Reverse(cause_of(row.1).map(Reverse))),
+        SessionOrder::Id => {}
+        SessionOrder::Lag => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_records))),
+        SessionOrder::LagTime => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_ms))),
+        SessionOrder::Idle => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.idle_ms))),
+        SessionOrder::Cause => rows.sort_by_key(|row| Reverse(cause_of(row.1).map(Reverse))),
     }
     let mut rows = rows
         .into_iter()
         .skip(query.limit.start_of(query.page.as_ref()));
     let page = rows.by_ref().take(query.limit.get());
     let consumers: Vec<_> = page
-        .map(|(session, live)| ListedConsumer::new(session, live.cloned()))
+        .map(|(session, live)| listed(session, live.cloned()))
         .collect();
-    let last = consumers.last().filter(|_| order == Order::Id);
+    let last = consumers.last().filter(|_| order == SessionOrder::Id);
     Ok(ConsumerList {
         next_cursor: rows.next().and(last).map(|it| it.consumer_id.clone()),
         consumers,
@@ -293,7 +239,7 @@ async fn inspect(
     };
     let events = events.iter().rev();
     Ok(InspectedConsumer {
-        consumer: session.map(|session| ListedConsumer::new(&session, live)),
+        consumer: session.map(|session| listed(&session, live)),
         partitions,
         requests,
         events: events.map(|event| Event::clone(event)).collect(),
@@ -334,7 +280,7 @@ mod tests {
     #[test]
     fn a_list_refuses_parameters_that_it_does_not_know() {
         let parse_query =
-            |query| Fields::<ListQuery>::from_query(query, FieldErrors::default()).parse();
+            |query| Fields::<ConsumerQuery>::from_query(query, FieldErrors::default()).parse();
         let all = parse_query("").unwrap();
         assert!(all.group_id.is_none() && all.cursor.is_none());
         assert_eq!(all.limit.get(), 100);

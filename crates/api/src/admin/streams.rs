@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 
 use sluice_cluster::operations::PeerCall;
-use sluice_http::event_stream::ListedStream;
+use sluice_wire::admin::{ListedStream, StreamList, StreamListQuery};
 
-use super::{ListLimit, Query, ask_all};
+use super::{Query, ask_all};
 use crate::prelude::*;
 
 operation! {
@@ -18,27 +18,6 @@ operation! {
         operation_id = "listStreams",
         responses((status = 200, description = "The streams", body = StreamList)),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct StreamListQuery {
-    /// Only streams with this text in their topics, session, principal, address or node
-    search: Option<Text<255>>,
-    /// The most streams in the response, {min} to {max}; by default {default}
-    limit: ListLimit,
-}
-
-/// The newest open streams.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"streams": [{"topics": ["orders"], "consumer_id": null, "principal": "shop", "address": "10.0.3.7", "node": "sluice-0", "opened_at": 1704537600000i64, "records": 120}], "total": 1, "silent_nodes": []}))]
-struct StreamList {
-    streams: Vec<ListedStream>,
-    /// How many streams match, including those beyond `limit`.
-    total: usize,
-    /// The nodes that did not respond within 250 ms. Their streams are missing.
-    #[schema(value_type = Vec<String>)]
-    silent_nodes: Vec<NodeName>,
 }
 
 #[derive(Serialize, serde::Deserialize)]

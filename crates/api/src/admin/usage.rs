@@ -3,8 +3,9 @@
 use sluice_admission::usage::{Counts, RecentUsage};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::PrincipalName;
+use sluice_wire::admin::{PrincipalUsage, TopicUsage, UsageList, UsageListQuery};
 
-use super::{ListLimit, Query, ask_all};
+use super::{Query, ask_all};
 use crate::prelude::*;
 
 operation! {
@@ -22,74 +23,23 @@ operation! {
     }
 }
 
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct UsageListQuery {
-    /// The most principals, and the most topics, {min} to {max}; by default {default}
-    limit: ListLimit,
-}
-
-/// The principals and the topics with the most load, the heaviest first.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"principals": [{"principal": "billing", "requests": 40.5, "refusals": 0.0, "records_in": 19000.0, "records_out": 120.4, "bytes_in": 3800000.0, "bytes_out": 36120.0}], "topics": [{"topic": "billing.invoices", "records_in": 19000.0, "bytes_in": 3800000.0}], "silent_nodes": []}))]
-pub struct UsageList {
-    pub principals: Vec<PrincipalUsage>,
-    pub topics: Vec<TopicUsage>,
-    /// The nodes that did not respond within 250 ms. Their figures are missing.
-    #[schema(value_type = Vec<String>)]
-    pub silent_nodes: Vec<NodeName>,
-}
-
-/// What a principal does in a second.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct PrincipalUsage {
-    #[schema(value_type = String)]
-    pub principal: PrincipalName,
-    /// All requests, including the refused ones.
-    pub requests: f64,
-    /// The requests that get an error.
-    pub refusals: f64,
-    /// The records that it writes.
-    pub records_in: f64,
-    /// The records that it reads.
-    pub records_out: f64,
-    /// The bytes of the keys, values and headers that it writes.
-    pub bytes_in: f64,
-    /// The bytes of the responses in which it gets records, before compression.
-    pub bytes_out: f64,
-}
-
-/// What clients write to a topic in a second.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct TopicUsage {
-    #[schema(value_type = String)]
-    pub topic: TopicName,
-    pub records_in: f64,
-    /// The bytes of keys, values and headers.
-    pub bytes_in: f64,
-}
-
-impl PrincipalUsage {
-    fn new(principal: &PrincipalName, per_minute: &Counts) -> Self {
-        Self {
-            principal: principal.clone(),
-            requests: per_second(per_minute.requests),
-            refusals: per_second(per_minute.refusals()),
-            records_in: per_second(per_minute.written.records),
-            records_out: per_second(per_minute.read.records),
-            bytes_in: per_second(per_minute.written.bytes),
-            bytes_out: per_second(per_minute.read.bytes),
-        }
+fn of_principal(principal: &PrincipalName, per_minute: &Counts) -> PrincipalUsage {
+    PrincipalUsage {
+        principal: principal.clone(),
+        requests: per_second(per_minute.requests),
+        refusals: per_second(per_minute.refusals()),
+        records_in: per_second(per_minute.written.records),
+        records_out: per_second(per_minute.read.records),
+        bytes_in: per_second(per_minute.written.bytes),
+        bytes_out: per_second(per_minute.read.bytes),
     }
 }
 
-impl TopicUsage {
-    fn new(topic: &TopicName, per_minute: &Counts) -> Self {
-        Self {
-            topic: topic.clone(),
-            records_in: per_second(per_minute.written.records),
-            bytes_in: per_second(per_minute.written.bytes),
-        }
+fn of_topic(topic: &TopicName, per_minute: &Counts) -> TopicUsage {
+    TopicUsage {
+        topic: topic.clone(),
+        records_in: per_second(per_minute.written.records),
+        bytes_in: per_second(per_minute.written.bytes),
     }
 }
 
@@ -123,9 +73,9 @@ async fn list(
     }
     let limit = query.limit.get();
     let principals = cluster.principals.heaviest(limit).into_iter();
-    let principals = principals.map(|(name, counts)| PrincipalUsage::new(name, counts));
+    let principals = principals.map(|(name, counts)| of_principal(name, counts));
     let topics = cluster.topics.heaviest(limit).into_iter();
-    let topics = topics.map(|(name, counts)| TopicUsage::new(name, counts));
+    let topics = topics.map(|(name, counts)| of_topic(name, counts));
     Reply::json(&UsageList {
         principals: principals.collect(),
         topics: topics.collect(),

@@ -13,9 +13,12 @@ use sluice_http::input::json::{
 use sluice_http::openapi::{field_among, fields_absent};
 use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
+use sluice_wire::queues::Delay;
 
 use crate::prelude::*;
-use crate::queues::Delay;
+use crate::produce::schema_choice::{
+    FORMAT_RULES, SCHEMA_FORMATS, choose_schema, require_schema_format,
+};
 
 operation! {
     /// Writes one message to a topic.
@@ -45,7 +48,7 @@ fn body_rules() -> Value {
         {"properties": {"key": {"type": ["string", "null"]}}},
         field_among("key_format", &[&["json", "binary"], SCHEMA_FORMATS].concat()),
     ]});
-    let formats = SchemaName::FORMAT_RULES.map(|(name, format, allowed)| {
+    let formats = FORMAT_RULES.map(|(name, format, allowed)| {
         json!({"anyOf": [fields_absent(&[name]), field_among(format, allowed)]})
     });
     let rules: Vec<Value> = [key].into_iter().chain(formats).collect();
@@ -214,7 +217,7 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     }
     let mut fields = Fields::<ProduceOneRequest>::from_body(Some(Value::Object(scalars)), errors);
     fields.alias("value", MESSAGE);
-    SchemaName::require_schema_format(&mut fields);
+    require_schema_format(&mut fields);
     if fields
         .get("key_format")
         .is_none_or(|ProduceFormat(format)| format == Format::String)
@@ -237,8 +240,8 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
         topic: message.topic.0,
         key_format: message.key_format.0,
         value_format: message.value_format.0,
-        key_schema: SchemaName::choose(message.key_schema, message.key_message_type),
-        value_schema: SchemaName::choose(message.value_schema, message.value_message_type),
+        key_schema: choose_schema(message.key_schema, message.key_message_type),
+        value_schema: choose_schema(message.value_schema, message.value_message_type),
         compression: Compression::None,
         is_async: false,
         records: vec![ProducerRecord {

@@ -4,8 +4,8 @@
 //! Errors in the structure of the request are reported here, all at once. Errors in the content of
 //! a record are reported later, for that record.
 //!
-//! The parser is written by hand. The structs at the top only describe the body, and a test
-//! compares them with the parser.
+//! The parser is written by hand. A test compares it with `ApiProduceRequest`, which describes the
+//! body.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -22,64 +22,10 @@ use sluice_http::input::json::{
 };
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
+use sluice_wire::queues::Delay;
 
-use super::new_schema::{self, NewSchema};
+use super::new_schema;
 use crate::prelude::*;
-use crate::queues::Delay;
-
-/// The records to write.
-#[derive(Serialize, ToSchema)]
-#[schema(as = ProduceRequest)]
-#[serde(deny_unknown_fields)]
-#[schema(example = json!({"records": [{"key": "user-123", "value": {"event": "login"}, "headers": [{"key": "correlation_id", "value": "abc-123"}]}]}))]
-pub(super) struct ApiProduceRequest {
-    /// 1 to 10,000 records. Those for the same partition are stored in this order.
-    #[schema(min_items = 1, max_items = 10000)]
-    records: Vec<NewRecord>,
-    /// A schema with which the keys are written. It is registered first, under the subject
-    /// `key_schema`, unless it is a version of that subject already.
-    #[schema(required = false, nullable)]
-    register_key_schema: NewSchema,
-    /// The same for the values, under the subject `value_schema`.
-    #[schema(required = false, nullable)]
-    register_value_schema: NewSchema,
-}
-
-/// A record to write. It needs a key or a value.
-#[derive(Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewRecord {
-    /// The key, in the format that `key_format` names. `null` or absent is a Kafka null.
-    #[schema(required = false)]
-    key: Value,
-    /// The value, in the format that `value_format` names. `null` or absent is a Kafka null.
-    #[schema(required = false)]
-    value: Value,
-    /// The partition. Without it, the key decides, in the same way as in Java producers. Without a
-    /// key, the partition is random.
-    #[schema(minimum = 0, maximum = 2147483647, required = false, nullable)]
-    partition: i32,
-    /// The timestamp, in milliseconds since 1970-01-01 UTC, at least 1. Without it, the time of
-    /// writing.
-    #[schema(minimum = 1, required = false, nullable)]
-    timestamp: i64,
-    /// How long queues do not deliver the record, in milliseconds, at most a year. It gets the header
-    /// `sluice-deliver-at`. All other readers get it at once.
-    #[schema(minimum = 0, maximum = 31622400000_i64, required = false, nullable)]
-    delay_ms: i64,
-    /// The headers. All records of a request together can have 100,000.
-    #[schema(required = false, nullable)]
-    headers: NewHeaders,
-    /// The names of the headers whose values are base64.
-    #[schema(required = false, nullable)]
-    binary_headers: Vec<String>,
-    /// Present if `key` is base64, whatever `key_format` is.
-    #[schema(required = false, nullable)]
-    key_encoding: Base64,
-    /// Present if `value` is base64, whatever `value_format` is.
-    #[schema(required = false, nullable)]
-    value_encoding: Base64,
-}
 
 /// Parses the body of a produce request. Returns the records in their order.
 ///

@@ -6,12 +6,14 @@
 //! transactions.rs       writes records in transactions, also together with a commit
 //! transaction_input.rs  parses their records
 //! body.rs      parses the records without copying them
+//! schema_choice.rs  checks the fields that name schemas
 //! new_schema.rs  registers the schemas that a request brings
 //! ```
 
 mod body;
 mod new_schema;
-pub(crate) mod records;
+mod records;
+pub(crate) mod schema_choice;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -1,29 +1,16 @@
 //! Registers the schemas that a produce request brings.
 
-use serde::Deserialize;
 use serde_json::value::RawValue;
-use sluice_formats::{
-    RegistrationError, SchemaDefinition, SchemaRef, SchemaReference, needs_schema,
-};
+use sluice_formats::{RegistrationError, SchemaDefinition, SchemaRef, needs_schema};
 use sluice_http::input::json::error_reason;
 use sluice_kafka::{Error, ProduceRequest};
+use sluice_wire::produce::NewSchema;
 
 use crate::prelude::*;
 
 /// The members of the body, for the keys and for the values.
 pub(super) const FIELDS: [&str; 2] = ["register_key_schema", "register_value_schema"];
 const MAX_BYTES: usize = 1 << 20;
-
-/// A schema in the format of the request. At most 1 MiB.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewSchema {
-    /// The text of the schema. For Protobuf, it can also be a `FileDescriptorProto` in base64.
-    schema: String,
-    /// The registered schemas that it imports.
-    #[schema(value_type = Option<Vec<ApiSchemaReference>>)]
-    references: Option<Vec<SchemaReference>>,
-}
 
 pub(super) fn parse(text: Option<&RawValue>) -> Result<Option<SchemaDefinition>, String> {
     let Some(text) = text.map(RawValue::get) else {

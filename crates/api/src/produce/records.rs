@@ -7,18 +7,22 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use sluice_access_rules::Caller;
 use sluice_cluster::LocalId;
-use sluice_http::error::{all_records_failed, shutting_down};
+use sluice_http::error::{all_records_failed, produced_record, shutting_down};
 use sluice_http::input::body::parse_body;
 use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;
 use sluice_services::request_log::{MAX_PENDING_TIME, PendingRequest};
 use sluice_types::Limit;
+use sluice_wire::produce::{
+    ApiAsyncRequestId, ApiProduceRequest, ProduceAccepted, ProduceQuery, ProduceResponse,
+    ProduceStatus, ProducedRecord,
+};
 use tracing::Instrument;
 use uuid::Uuid;
 
-use super::body::{ApiProduceRequest, parse};
+use super::body::parse;
 use super::new_schema::NewSchemas;
-use super::status::{ApiAsyncRequestId, ProduceStatus};
+use super::schema_choice::{choose_schema, require_schema_format};
 use crate::prelude::*;
 
 const WAIT_FOR_LEADER: &str = "x-wait-for-leader";
@@ -60,51 +64,6 @@ operation! {
     }
 }
 
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct ProduceQuery {
-    /// The format of the keys; by default `json`
-    key_format: ProduceFormat,
-    /// The format of the values; by default `json`
-    value_format: ProduceFormat,
-    /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
-    compression: Option<ApiCompression>,
-    /// Whether the response comes before Kafka has acknowledged the records; by default `false`
-    #[deserr(rename = "async")]
-    #[schema(rename = "async")]
-    is_async: Option<Flag>,
-    /// Only with a `key_format` that has schemas: the schema of the keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key`
-    key_schema: Option<SchemaName>,
-    /// Only with a `value_format` that has schemas: the schema of the values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value`
-    value_schema: Option<SchemaName>,
-    /// Only with `key_format=protobuf`: the full name of the message type of the keys; by default the first one of the schema
-    key_message_type: Option<MessageType>,
-    /// Only with `value_format=protobuf`: the full name of the message type of the values; by default the first one of the schema
-    value_message_type: Option<MessageType>,
-}
-
-/// The results of a produce request.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
-#[schema(as = ProduceResult)]
-pub struct ProduceResponse {
-    /// The number of entries with an `error`. Absent if all records were written.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = u32, required = false, minimum = 1)]
-    pub failed: Option<NonZeroUsize>,
-    /// The result of each record, in the order of the request.
-    pub offsets: Vec<ProducedRecord>,
-}
-
-/// The response to an asynchronous produce request.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"requestId": "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0", "status": "pending"}))]
-#[serde(rename_all = "camelCase")]
-struct ProduceAccepted {
-    request_id: ApiAsyncRequestId,
-    status: ProduceStatus,
-}
-
 /// The records of a produce request, and the options for writing them.
 struct Produce {
     records: ProduceRequest,
@@ -131,7 +90,7 @@ impl Input for Produce {
         fields.alias("value_format", "value.format");
         fields.alias("key_schema", "key.schema");
         fields.alias("value_schema", "value.schema");
-        SchemaName::require_schema_format(&mut fields);
+        require_schema_format(&mut fields);
         let (query, errors) = fields.parse_and_continue();
         let (body, buffered_bytes) = request.read_records().await?;
         let max_records = request.state().config.limits.produce_records;
@@ -145,8 +104,8 @@ impl Input for Produce {
             topic,
             key_format: query.key_format.0,
             value_format: query.value_format.0,
-            key_schema: SchemaName::choose(query.key_schema, query.key_message_type),
-            value_schema: SchemaName::choose(query.value_schema, query.value_message_type),
+            key_schema: choose_schema(query.key_schema, query.key_message_type),
+            value_schema: choose_schema(query.value_schema, query.value_message_type),
             compression: query
                 .compression
                 .map_or(default_compression, |chosen| chosen.0),
@@ -211,10 +170,7 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
 /// Returns 200 if at least one record was written, otherwise an error that depends on the cause.
 /// Both have one entry for each record.
 fn produce_response(outcomes: &[RecordOutcome], topic: &TopicName) -> Result<Reply, Problem> {
-    let offsets: Vec<ProducedRecord> = outcomes
-        .iter()
-        .map(|o| ProducedRecord::new(o, topic))
-        .collect();
+    let offsets: Vec<ProducedRecord> = outcomes.iter().map(|o| produced_record(o, topic)).collect();
     let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
     if errors.len() < outcomes.len() {
         let written = outcomes.len() - errors.len();

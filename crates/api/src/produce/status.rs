@@ -4,9 +4,10 @@ use std::num::NonZeroUsize;
 
 use sluice_cluster::LocalId;
 use sluice_cluster::ownership::{Error, NodeProcess};
-use sluice_http::error::all_records_failed;
+use sluice_http::error::{all_records_failed, produced_record};
 use sluice_kafka::RecordError;
 use sluice_services::request_log::{MAX_PENDING_TIME, RETENTION, RequestStatus};
+use sluice_wire::produce::{ApiAsyncRequestId, ProduceOutcome, ProduceStatus};
 
 use super::records::with_failed_records;
 use crate::prelude::*;
@@ -26,49 +27,6 @@ operation! {
         params(("requestId" = ApiAsyncRequestId, Path, description = "The `requestId` in the response of the produce request")),
         responses((status = 200, description = "The status of the request, and its result if it has ended", body = ProduceOutcome)),
     }
-}
-
-/// The status of an asynchronous produce request, and its result if it has ended.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"requestId": "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0", "status": "completed", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
-#[serde(rename_all = "camelCase")]
-struct ProduceOutcome {
-    /// The number of entries with an `error`, also in the header `x-failed-records`. Absent if there
-    /// are none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = u32, required = false, minimum = 1)]
-    failed: Option<NonZeroUsize>,
-    request_id: ApiAsyncRequestId,
-    status: ProduceStatus,
-    /// The result of each record, in the order of the request. Absent while the status is
-    /// `pending`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    offsets: Option<Vec<ProducedRecord>>,
-    /// The cause, as a sentence, if the status is `failed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    error: Option<String>,
-}
-
-/// The id of an asynchronous produce request.
-#[derive(Serialize, ToSchema)]
-#[schema(as = RequestId)]
-#[schema(
-    min_length = 1,
-    example = "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0"
-)]
-pub(super) struct ApiAsyncRequestId(pub(super) String);
-
-/// The status of a request. `pending`: Kafka has not yet reported the result of every record;
-/// `completed`: at least one record was written; `failed`: no record was written, or the outcome is
-/// unknown.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ProduceStatus {
-    Pending,
-    Completed,
-    Failed,
 }
 
 /// An asynchronous produce request. Only the node that has accepted it knows its status.
@@ -190,12 +148,7 @@ fn outcome_of(id: &LocalId, status: &RequestStatus) -> ProduceOutcome {
         let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
         response.status = ProduceStatus::Completed;
         response.failed = NonZeroUsize::new(errors.len());
-        response.offsets = Some(
-            outcomes
-                .iter()
-                .map(|o| ProducedRecord::new(o, topic))
-                .collect(),
-        );
+        response.offsets = Some(outcomes.iter().map(|o| produced_record(o, topic)).collect());
         if errors.len() == outcomes.len() {
             response.status = ProduceStatus::Failed;
             response.error = Some(all_records_failed(&errors, topic).detail.into_owned());

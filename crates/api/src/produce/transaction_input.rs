@@ -8,52 +8,11 @@ use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transactions};
 use sluice_kafka::{Compression, ProduceRequest};
-use utoipa::PartialSchema;
-use utoipa::openapi::{RefOr, Schema};
+use sluice_wire::transactions::TransactionQuery;
 
-use super::body::{BodyShape, NewRecord, ParsedBody, parse_as};
+use super::body::{BodyShape, ParsedBody, parse_as};
+use super::schema_choice::{choose_schema, require_schema_format};
 use crate::prelude::*;
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-pub(super) struct TransactionQuery {
-    /// The format of all keys; by default `json`
-    key_format: ProduceFormat,
-    /// The format of all values; by default `json`
-    value_format: ProduceFormat,
-    /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
-    compression: Option<ApiCompression>,
-    /// Only with a `key_format` that has schemas: the schema of all keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key` of each record
-    key_schema: Option<SchemaName>,
-    /// Only with a `value_format` that has schemas: the schema of all values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value` of each record
-    value_schema: Option<SchemaName>,
-    /// Only with `key_format=protobuf`: the full name of the message type of all keys; by default the first one of each schema
-    key_message_type: Option<MessageType>,
-    /// Only with `value_format=protobuf`: the full name of the message type of all values; by default the first one of each schema
-    value_message_type: Option<MessageType>,
-}
-
-/// A record of a transaction: that of a produce request, and its topic.
-pub(super) struct TopicRecord;
-
-impl PartialSchema for TopicRecord {
-    fn schema() -> RefOr<Schema> {
-        let mut schema = NewRecord::schema();
-        if let RefOr::T(Schema::Object(record)) = &mut schema {
-            record
-                .properties
-                .insert("topic".to_owned(), ApiTopicName::schema());
-            record.required.push("topic".to_owned());
-        }
-        schema
-    }
-}
-
-impl ToSchema for TopicRecord {
-    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        NewRecord::schemas(schemas);
-    }
-}
 
 /// How the records of a transaction are written.
 #[derive(Clone, Serialize, Deserialize)]
@@ -70,8 +29,8 @@ impl WriteSettings {
         Self {
             key_format: query.key_format.0,
             value_format: query.value_format.0,
-            key_schema: SchemaName::choose(query.key_schema, query.key_message_type),
-            value_schema: SchemaName::choose(query.value_schema, query.value_message_type),
+            key_schema: choose_schema(query.key_schema, query.key_message_type),
+            value_schema: choose_schema(query.value_schema, query.value_message_type),
             compression: query
                 .compression
                 .map_or(default_compression, |chosen| chosen.0),
@@ -104,7 +63,7 @@ impl TransactionRecords {
     ) -> Result<(Self, T), Problem> {
         let (query, errors) = request.query();
         let mut fields = Fields::<TransactionQuery>::from_query(query, errors);
-        SchemaName::require_schema_format(&mut fields);
+        require_schema_format(&mut fields);
         let (query, mut errors) = fields.parse_and_continue();
         request.attach_records().await?;
         let attached = request.attached_records()?;

@@ -2,12 +2,16 @@
 
 use sluice_actors::{ResumeFrom, SessionError, WriteAndCommit};
 use sluice_cluster::ownership::SessionLeft;
+use sluice_http::error::produced_record;
 use sluice_http::openapi::fields_absent;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
-use sluice_types::WriterName;
+use sluice_wire::transactions::{
+    ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
+    TransactionResponse, WriterFields, WriterResponse,
+};
 
 use super::body::BodyShape;
-use super::transaction_input::{TopicRecord, TransactionQuery, TransactionRecords, transactions};
+use super::transaction_input::{TransactionRecords, transactions};
 use crate::prelude::*;
 use crate::sessions::ToSession;
 
@@ -89,107 +93,12 @@ operation! {
     }
 }
 
-/// The name of a writer: 1 to 64 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`. Each
-/// principal has its own writers.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-#[schema(as = WriterName, value_type = String, example = "billing-1", min_length = 1, max_length = 64)]
-#[schema(pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$")]
-struct ApiWriterName(WriterName);
-
-impl ApiWriterName {
-    fn parse(text: &str) -> Result<Self, String> {
-        match text {
-            "." | ".." => Err("cannot be . or ..".to_owned()),
-            _ => parse_text(text).map(Self),
-        }
+fn writer_of(name: ApiWriterName, request: &RequestContext) -> Writer {
+    let principal = request.caller().principal();
+    Writer {
+        principal: principal.map(|principal| principal.name.clone()),
+        name: name.0,
     }
-
-    fn of_caller(self, request: &RequestContext) -> Writer {
-        let principal = request.caller().principal();
-        Writer {
-            principal: principal.map(|principal| principal.name.clone()),
-            name: self.0,
-        }
-    }
-}
-
-/// The records of a transaction.
-#[derive(ToSchema)]
-#[schema(as = TransactionRequest)]
-#[serde(deny_unknown_fields)]
-#[schema(example = json!({"records": [{"topic": "orders", "key": "order-123", "value": {"total": 20}}, {"topic": "events", "value": {"event": "ordered"}}]}))]
-#[allow(dead_code, reason = "the parser is written by hand")]
-struct ApiTransaction {
-    /// 1 to 10,000 records, for at most 100 topics. Those for the same partition are stored in this
-    /// order.
-    #[schema(min_items = 1, max_items = 10000)]
-    records: Vec<TopicRecord>,
-    /// The sender's name, so that a repetition is recognised. Needs `sequence`.
-    writer: Option<ApiWriterName>,
-    /// 1 for the first transaction of the writer, then one more for each.
-    #[schema(minimum = 1, maximum = 9007199254740991i64)]
-    sequence: Option<i64>,
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct WriterFields {
-    writer: Option<ApiWriterName>,
-    /// Up to the highest integer that every JSON parser reads exactly.
-    sequence: Option<Integer<1, 9_007_199_254_740_991>>,
-}
-
-/// The output for one response of a session.
-#[derive(ToSchema)]
-#[schema(as = WriteAndCommitRequest)]
-#[serde(deny_unknown_fields)]
-#[schema(example = json!({"cursor": "…", "records": [{"topic": "events", "key": "order-123", "value": {"event": "billed"}}]}))]
-#[allow(dead_code, reason = "the parser is written by hand")]
-struct ApiWriteAndCommit {
-    /// The `cursor` of the response.
-    #[schema(min_length = 1, max_length = 16384)]
-    cursor: String,
-    /// 0 to 10,000 records, for at most 100 topics.
-    #[schema(max_items = 10000)]
-    records: Vec<TopicRecord>,
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct CursorField {
-    cursor: String,
-}
-
-/// The result of a transaction.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"outcome": "written", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
-#[schema(as = TransactionResult)]
-struct TransactionResponse {
-    /// `written`: this request has written the records. `repeated`: an earlier attempt by the client
-    /// or by a node has. `superseded`, only for a session: this request has written nothing,
-    /// because other requests or other members of the group process its input.
-    #[schema(value_type = String, pattern = "^(written|repeated|superseded)$")]
-    outcome: &'static str,
-    /// Only with `written`: the position of each record, in the order of the request.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    offsets: Option<Vec<ProducedRecord>>,
-    /// Only for a session: send it as `after` in the next poll. After `superseded`, it continues at
-    /// the committed offsets.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    cursor: Option<String>,
-}
-
-/// The state of a writer.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"sequence": 41}))]
-#[schema(as = WriterResult)]
-pub(super) struct WriterResponse {
-    /// The number of the writer's last transaction. 0 if there was none, or if Kafka has forgotten it
-    /// after `offsets.retention.minutes`.
-    sequence: u64,
 }
 
 /// The node that serves a writer, if the request has one. All others are served by their entry node,
@@ -236,7 +145,7 @@ async fn write(request: &mut RequestContext) -> Result<Reply, Problem> {
     };
     let check = |fields: &mut Fields<WriterFields>| fields.require_together("writer", "sequence");
     let (records, fields) = TransactionRecords::parse(request, shape, check).await?;
-    let writer = fields.writer.map(|name| name.of_caller(request));
+    let writer = fields.writer.map(|name| writer_of(name, request));
     let sequence = fields
         .sequence
         .map(|sequence| sequence.get().unsigned_abs());
@@ -410,7 +319,7 @@ fn respond(
                 .order
                 .iter()
                 .map(|(index, _)| &request.topics[*index].topic);
-            let entry = |(written, topic): (&_, _)| ProducedRecord::new(&Ok(*written), topic);
+            let entry = |(written, topic): (&_, _)| produced_record(&Ok(*written), topic);
             Some(written.iter().zip(topics).map(entry).collect::<Vec<_>>())
         }
         TransactionOutcome::Repeated | TransactionOutcome::Superseded => None,
@@ -429,7 +338,7 @@ async fn describe_writer(request: &mut RequestContext) -> Result<Reply, Problem>
     let mut errors = request.query_errors();
     let name = Value::from(request.path_param("writer"));
     let name = errors.parse::<ApiWriterName>("writer", name);
-    let writer = errors.into_result(name)?.of_caller(request);
+    let writer = writer_of(errors.into_result(name)?, request);
     let to = WriterNode::of(Some(&writer));
     Reply::json(&request.call_owner(to, LastSequence(writer)).await?)
 }

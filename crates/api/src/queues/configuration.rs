@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use sluice_cluster::operations::Start;
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess};
-use sluice_types::{QueueGroup, QueueSpec, QueueStart, RetryPolicy};
-use sluice_wire::queues::{ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, QueueDescription};
+use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
+use sluice_wire::queues::{
+    ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
+};
 
 use super::description::describe_queue;
-use super::limits::{self, MaxInFlight, Rate};
-use super::push::{self, ApiPush, PushConfiguration};
+use super::push::{self, ApiPush};
 use super::start;
 use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
@@ -36,67 +37,6 @@ operation! {
         responses((status = 200, description = "The queue", body = QueueDescription)),
     }
 }
-
-/// The configuration of a queue.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topics": ["orders"], "max_deliveries": 3}))]
-struct QueueConfiguration {
-    /// The topics: {min} to {max}, all different.
-    topics: Topics,
-    /// The order of the messages, by default `{default}`.
-    #[schema(default = "none")]
-    order: ApiQueueOrder,
-    /// Where the queue starts in a topic that it has not read before: `earliest` (the default), `latest`,
-    /// `{"group": NAME}` for the offsets of a stopped consumer group, `{"timestamp": TIME}`, or
-    /// `{"offsets": {TOPIC: {PARTITION: OFFSET}}}`. The group can have the name of the queue. Together
-    /// with `group`, `offsets` apply to the partitions in which the group has no usable offset.
-    #[schema(default = "earliest")]
-    start: ApiQueueStart,
-    /// By default `{default}`.
-    #[schema(default = "read_committed")]
-    isolation_level: ApiIsolationLevel,
-    /// After how many failed deliveries a message becomes a dead letter: 1 to 10,000, or `unlimited`.
-    /// By default 300, which lasts about a day with the default backoff.
-    max_deliveries: Option<ApiMaxDeliveries>,
-    /// The delay after the first failure of a message, in milliseconds: {min} to {max} (12 hours), by
-    /// default {default}. It doubles with each further failure, and varies by up to 25 % either way.
-    #[schema(default = json!(RetryPolicy::DEFAULT.backoff_ms))]
-    backoff_ms: BackoffMs,
-    /// The delay at which the doubling ends, in milliseconds: from `backoff_ms` to 12 hours. By default
-    /// 5 minutes, or `backoff_ms` if that is longer.
-    max_backoff_ms: Option<BackoffMs>,
-    /// How long a message can be failing or in flight before it raises the alert `messages_stuck`, or
-    /// wait before it raises `queue_behind`, in milliseconds: {min} to {max} (30 days), by default {default}.
-    #[schema(default = json!(QueueSpec::DEFAULT_ALERT_AFTER_MS))]
-    alert_after_ms: Integer<1_000, 2_592_000_000>,
-    /// The record header that names the tenant of a message: 1 to 100 characters. Tenants take turns.
-    /// By default, the queue has no tenants. After a change, waiting messages that the queue has
-    /// already read keep their old tenants.
-    tenant_header: Option<Text<100>>,
-    /// The most deliveries per second, including retries, for all workers together: 0.001 to 1,000,000.
-    /// By default there is no limit.
-    rate_per_second: Option<Rate>,
-    /// The most messages in flight, for all workers together: 1 to 1,000,000. By default there is no limit.
-    max_in_flight: Option<MaxInFlight>,
-    /// As `rate_per_second`, for each tenant. It needs `tenant_header`.
-    tenant_rate_per_second: Option<Rate>,
-    /// As `max_in_flight`, for each tenant. It needs `tenant_header`.
-    tenant_max_in_flight: Option<MaxInFlight>,
-    /// Where dead letters are written, by default the name of the queue and `.dead-letters`. It must
-    /// not be one of `topics`, and not begin with `__`.
-    dead_letter_topic: Option<ApiTopicName>,
-    /// Where the nodes send the messages. By default, workers receive them.
-    #[schema(value_type = Option<PushConfiguration>)]
-    push: Option<ApiPush>,
-    /// Whether to take over the delivery log of another cluster that is gone, or to replace a missing
-    /// log by an empty one, with which the queue begins at `start`. It is also needed to take a group
-    /// back before its consumers have committed after a handover. It applies only to this request.
-    #[expect(dead_code, reason = "it is not a part of the configuration")]
-    recover: Option<bool>,
-}
-
-type BackoffMs = Integer<1, 43_200_000>;
 
 pub(super) fn parse(
     body: Option<Value>,
@@ -136,6 +76,7 @@ pub(super) fn parse(
             fields.add_error(limit, "can be set only together with tenant_header");
         }
     }
+    let push = fields.get("push").map(|ApiPush(push)| push);
     let body = fields.parse()?;
     Ok(QueueSpec {
         topics: body.topics.0.into_iter().collect(),
@@ -152,14 +93,21 @@ pub(super) fn parse(
         },
         alert_after_ms: body.alert_after_ms.count(),
         tenant_header: body.tenant_header.map(|name| name.0),
-        limits: limits::from_fields(body.rate_per_second, body.max_in_flight),
-        tenant_limits: limits::from_fields(body.tenant_rate_per_second, body.tenant_max_in_flight),
+        limits: limits(body.rate_per_second, body.max_in_flight),
+        tenant_limits: limits(body.tenant_rate_per_second, body.tenant_max_in_flight),
         is_paused: false,
         dead_letter_topic: body
             .dead_letter_topic
             .map_or(dead_letter_topic, |topic| topic.0),
-        push: body.push.map(|push| push.0),
+        push,
     })
+}
+
+fn limits(rate: Option<Rate>, max_in_flight: Option<MaxInFlight>) -> DeliveryLimits {
+    DeliveryLimits {
+        rate: rate.map(|rate| rate.0),
+        max_in_flight: max_in_flight.map(MaxInFlight::non_zero),
+    }
 }
 
 /// Returns the items of the field `topics`, even if some of them are not valid.

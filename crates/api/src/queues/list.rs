@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use sluice_cluster::queues::{QueueStatuses, StatusQuery};
-use sluice_monitor::{QueueRate, QueueRatesQuery};
+use sluice_monitor::QueueRatesQuery;
 use sluice_push::{PushQuery, PushStatuses};
+use sluice_wire::admin::QueueRate;
 use sluice_wire::queues::{InspectedQueue, InspectedQueues};
 use tokio::time::Instant;
 

@@ -3,8 +3,8 @@
 use serde_json::value::RawValue;
 use sluice_cluster::operations::{FindMessages, Intervene};
 use sluice_formats::{HeadersFormat, MessageFormat};
-use sluice_monitor::EventKind;
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
+use sluice_wire::admin::EventKind;
 use sluice_wire::queues::{
     ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
     RejectAtRequest,

@@ -11,7 +11,6 @@
 //! handover.rs          hands them back
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
-//! limits.rs            parses its limits
 //! pause.rs             pauses and resumes it
 //! owner_change.rs      moves it to another node
 //! retry.rs             retries its failed messages now
@@ -28,7 +27,6 @@ mod dead_letters;
 pub(crate) mod description;
 mod finish;
 mod handover;
-mod limits;
 mod list;
 mod messages;
 mod owner_change;
@@ -42,19 +40,18 @@ mod selector;
 mod start;
 #[cfg(test)]
 mod tests;
-pub(crate) mod workers;
+mod workers;
 
 use std::collections::BTreeSet;
 
 use sluice_cluster::ClockQuery;
 use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
-use sluice_monitor::EventKind;
 use sluice_types::QueueSpec;
+use sluice_wire::admin::EventKind;
 use tracing::Span;
 
 use crate::prelude::*;
-pub(crate) use finish::Delay;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],

@@ -1,6 +1,6 @@
 //! Empties a queue.
 
-use sluice_monitor::EventKind;
+use sluice_wire::admin::EventKind;
 
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;

@@ -5,99 +5,20 @@ use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
 use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
-use sluice_types::{PushSpec, QueueSpec, SecretName};
-use sluice_wire::queues::{PushDescription, PushFailure, PushLimit, PushState};
+use sluice_types::{PushSpec, QueueSpec};
+use sluice_wire::queues::{
+    PushConfiguration, PushDescription, PushFailure, PushLimit, PushState, PushUrl,
+};
 use tokio::time::Instant;
 
 use crate::prelude::*;
 
-/// The settings with which the nodes send each message to a URL, as a CloudEvent in binary mode. A
-/// registered status of 2xx acknowledges it.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PushConfiguration {
-    /// It must begin with one of `push.allowed_urls`, and have no query: that belongs in the secret.
-    url: PushUrl,
-    /// The name of the operator's secret with the signing keys and other credentials. Without it,
-    /// requests are not signed.
-    secret: Option<ApiSecretName>,
-    /// The names of the record headers to send, whatever their size. By default, all that fit into
-    /// 3 kB are sent.
-    headers: Option<HeaderNames>,
-    /// The most requests at a time, in the whole cluster: {min} to {max}, by default {default}.
-    #[schema(default = 10)]
-    concurrency: Integer<1, 1_000>,
-    /// How long a request can take, in milliseconds: {min} to {max}, by default {default}.
-    #[schema(default = 30_000)]
-    timeout_ms: Integer<100, 900_000>,
-    /// How the key is sent, by default `{default}`.
-    #[schema(default = "string")]
-    key_format: ApiFormat,
-    /// Formats with schemas and `auto` convert the value to JSON. The others send it unchanged, and
-    /// set the content type if the record has none. By default, that follows from the value.
-    value_format: Option<ApiFormat>,
-    /// The names of the fields of Protobuf messages, by default `json`.
-    #[schema(default = "json")]
-    protobuf_names: ApiProtobufNames,
-    /// Whether fields of Protobuf messages that have their default value are sent too, by default
-    /// `{default}`.
-    #[schema(default = false)]
-    protobuf_defaults: bool,
-}
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-struct ApiSecretName(SecretName);
-
-inline_schema!(ApiSecretName = json!({"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"}));
-
-impl ApiSecretName {
-    fn parse(text: &str) -> Result<Self, String> {
-        parse_text(text).map(Self)
-    }
-}
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(Text<2_000>) = Self::parse -> String)]
-struct PushUrl(String);
-
-inline_schema!(PushUrl = json!({"type": "string", "minLength": 1, "maxLength": 2_000}));
-
-impl PushUrl {
-    /// Operators, exports and the audit log show the URL, so it must have no place for a key.
-    fn parse(Text(text): Text<2_000>) -> Result<Self, String> {
-        match UrlPrefix::parse_url(&text)?.query() {
-            Some(_) => Err("must have no query, because others can see the URL: \
-                            put it into a secret, as its query"
-                .to_owned()),
-            None => Ok(Self(text)),
-        }
-    }
-}
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-struct HeaderNames(Vec<String>);
-
-inline_schema!(
-    HeaderNames =
-        json!({"type": "array", "maxItems": 20, "items": {"type": "string", "maxLength": 100}})
-);
-
-impl HeaderNames {
-    fn parse(value: &Value) -> Result<Self, String> {
-        let name = |it: &Value| {
-            Some(
-                it.as_str()
-                    .filter(|it| it.chars().count() <= 100)?
-                    .to_owned(),
-            )
-        };
-        let items = value.as_array().filter(|items| items.len() <= 20);
-        let names = items.and_then(|items| items.iter().map(name).collect());
-        let allowed = "a list of at most 20 names, each with at most 100 characters";
-        names.map(Self).ok_or_else(|| must_be(allowed, value))
+/// Operators, exports and the audit log show the URL, so it must have no place for a key.
+fn check_url(url: &PushUrl) -> Result<(), &'static str> {
+    match UrlPrefix::parse_url(&url.0)?.query() {
+        Some(_) => Err("must have no query, because others can see the URL: \
+                        put it into a secret, as its query"),
+        None => Ok(()),
     }
 }
 
@@ -111,8 +32,13 @@ impl ApiPush {
         if !value.is_object() {
             return Err(FieldError::of_value(must_be("an object", value)));
         }
-        let fields =
+        let mut fields =
             Fields::<PushConfiguration>::from_body(Some(value.clone()), FieldErrors::default());
+        if let Some(url) = fields.get("url")
+            && let Err(message) = check_url(&url)
+        {
+            fields.refuse("url", message);
+        }
         let (parsed, errors) = fields.parse_and_continue();
         let nested =
             |error: FieldError| FieldError::new(format!(".{}", error.field), error.message);

@@ -13,14 +13,12 @@ use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse, WaitingShare};
 use sluice_types::{Limit, RecordRef};
-use sluice_wire::queues::ApiQueueOrder;
+use sluice_wire::queues::{ReceiveRequest, ReceiveResponse};
 use tokio::time::timeout_at;
 use tracing::Span;
 
 use super::configuration::{INTERNAL_NAME, looks_internal, named_topics};
-use super::finish::{
-    ApiReceipt, ApiReceiptResult, DEFAULT_VISIBILITY_MS, Receipts, Visibility, parse_receipts,
-};
+use super::finish::parse_receipts;
 use super::workers::Receiving;
 use super::{CHANGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
@@ -53,80 +51,6 @@ operation! {
         request_body = Option<ReceiveRequest>,
         responses((status = 200, description = "The messages; none if the time has passed", body = ReceiveResponse)),
     }
-}
-
-/// Which messages to receive, and which are done.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topics": ["orders"], "max_records": 10, "value_format": "json"}))]
-struct ReceiveRequest {
-    /// The topics of the queue: {min} to {max}, all different. Required only if the queue does not exist yet. If an
-    /// existing queue lacks one of them, the response is 409 `queue_exists`.
-    topics: Option<Topics>,
-    /// The order of the queue: as for `topics`, it is set if the queue is created, and otherwise checked.
-    order: Option<ApiQueueOrder>,
-    /// Your name, such as host and process: 1 to 100 characters. Stuck messages show it. By default,
-    /// they show your address.
-    worker: Option<Text<100>>,
-    /// The most messages in the response: {min} to {max}, by default {default}.
-    #[schema(default = 1)]
-    max_records: Integer<1, 1_000>,
-    /// How long to wait for the first message, in milliseconds: {min} to {max}, by default {default}.
-    #[schema(default = 30_000)]
-    timeout_ms: Integer<0, 300_000>,
-    /// The visibility timeout of the messages, in milliseconds: {min} to {max} (12 hours), by default
-    /// {default}.
-    #[schema(default = json!(DEFAULT_VISIBILITY_MS))]
-    visibility_ms: Visibility,
-    /// The receipts of messages that are done, at most {max}.
-    ack: Option<Receipts<0>>,
-    /// How keys are returned, by default `{default}`. Without a schema registry, formats with
-    /// schemas and `auto` get 422 `schema_registry_not_configured`.
-    #[schema(default = "string")]
-    key_format: ApiFormat,
-    /// How values are returned, by default `{default}`.
-    #[schema(default = "string")]
-    value_format: ApiFormat,
-    /// The names of the fields of Protobuf messages, by default `json`.
-    #[schema(default = "json")]
-    protobuf_names: ApiProtobufNames,
-    /// Whether fields of Protobuf messages that have their default value are returned too, by
-    /// default `{default}`.
-    #[schema(default = false)]
-    protobuf_defaults: bool,
-    /// How headers are returned, by default `{default}`.
-    #[schema(default = "object")]
-    headers_format: ApiHeadersFormat,
-}
-
-/// The messages that you have received.
-#[allow(dead_code, reason = "`write_reply` writes it by hand")]
-#[derive(ToSchema)]
-#[schema(example = json!({"messages": [{"receipt": "msg_x9_kP2vQ7w0AAAACAAAAAAAAEmfgxlAj", "topic": "orders", "partition": 2, "offset": 4711, "timestamp": 1704537600000i64, "key": null, "value": {"order_id": "123"}, "headers": {}, "delivery_count": 1}], "ack_results": ["confirmed"]}))]
-#[schema(as = ReceiveResult)]
-struct ReceiveResponse {
-    /// The messages. Empty if `timeout_ms` has passed.
-    messages: Vec<QueueMessage>,
-    /// The results for the messages in `ack`, in the order of the request. Absent if the request
-    /// has no `ack`.
-    #[schema(required = false)]
-    ack_results: Vec<ApiReceiptResult>,
-}
-
-/// A message of a queue: a record, and its delivery.
-#[derive(Serialize, ToSchema)]
-struct QueueMessage {
-    /// Send it to finish the message.
-    receipt: ApiReceipt,
-    /// How many deliveries the message has used, this one included. A release with `delay_ms` uses
-    /// none, and a delivery just before its node is killed may not count, so 1 does not prove a first delivery.
-    #[schema(minimum = 1)]
-    delivery_count: i32,
-    /// The id of the replay that delivers it. Absent for other messages.
-    #[schema(required = false)]
-    replay: String,
-    #[serde(flatten)]
-    record: Record,
 }
 
 /// The body of a receive request, with the defaults filled in.

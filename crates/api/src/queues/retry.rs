@@ -1,7 +1,7 @@
 //! Retries the failed messages of a queue without waiting for their backoff.
 
 use sluice_cluster::operations::RetryNow;
-use sluice_monitor::EventKind;
+use sluice_wire::admin::EventKind;
 use sluice_wire::queues::RetryResult;
 
 use super::{MANAGE_ERRORS, ManagedQueue};

@@ -8,12 +8,13 @@ use sluice_cluster::operations::Actions;
 use sluice_cluster::queues::{QueueTemplate, Receive};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::error::Problem;
+use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
-use sluice_http::input::{FieldErrors, RequestType};
 use sluice_queues::{Action, Receipt};
 use sluice_types::{Format, QueueName, QueueSpec};
+use sluice_wire::queues::{ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
 
-use super::finish::{self, ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
+use super::finish::{self, FinishBody};
 use super::receive::{self, ReceiveParameters};
 use super::{API, configuration};
 use crate::tests::example_of;
@@ -28,7 +29,7 @@ fn receive(body: Value) -> Result<ReceiveParameters, Problem> {
 
 type Finished = Result<(Vec<Receipt>, Actions), Problem>;
 
-fn finish<Body: RequestType + Into<Actions>>(body: Value) -> Finished {
+fn finish<Body: FinishBody>(body: Value) -> Finished {
     finish::parse::<Body>(Some(body), &jobs(), FieldErrors::default())
 }
 
@@ -265,7 +266,7 @@ fn the_errors_within_push_are_reported_with_their_paths() {
 
 #[test]
 fn the_examples_of_bodies_are_accepted() {
-    fn parse_example<Body: RequestType + Into<Actions>>() -> Finished {
+    fn parse_example<Body: FinishBody>() -> Finished {
         let example = example_of(&API, &Body::name());
         let queue = "thumbnails".parse().unwrap();
         finish::parse::<Body>(Some(example), &queue, FieldErrors::default())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sluice_cluster::operations::PeerCall;
-use sluice_monitor::{Worker, WorkerId};
+use sluice_wire::queues::{Worker, WorkerId, WorkerList};
 
 use super::AnyQueue;
 use crate::admin::ask_all;
@@ -26,17 +26,6 @@ operation! {
         params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
         responses((status = 200, description = "The workers", body = WorkerList)),
     }
-}
-
-/// The recent workers of a queue, sorted by name, principal and address.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"workers": [{"name": "resizer-2", "principal": "shop", "address": "10.0.3.7", "waiting": 2, "last_at": 1704537600000i64, "received": 120}], "silent_nodes": []}))]
-pub struct WorkerList {
-    pub workers: Vec<Worker>,
-    /// The nodes that did not respond within 250 ms. The list does not include their requests.
-    /// Empty on the client port.
-    #[schema(value_type = Vec<String>)]
-    pub silent_nodes: Vec<NodeName>,
 }
 
 #[derive(Serialize, Deserialize)]

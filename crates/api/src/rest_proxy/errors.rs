@@ -42,7 +42,7 @@ pub(super) fn number(problem: &Problem) -> u64 {
         | Code::OutcomeUnknown
         | Code::PartitionUnavailable
         | Code::SchemaRegistryUnavailable => RETRIABLE,
-        code => code.info().status.as_u16().into(),
+        code => code.info().status.into(),
     })
 }
 

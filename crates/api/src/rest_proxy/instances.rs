@@ -171,7 +171,7 @@ impl NewInstance {
 
 pub(super) async fn create(request: &mut RequestContext) -> Result<Reply, Problem> {
     let instance = NewInstance::read(request).await;
-    let instance = instance.map_err(|problem| match problem.code.info().status.as_u16() {
+    let instance = instance.map_err(|problem| match problem.code.info().status {
         422 => problem.numbered(42204),
         _ => problem,
     })?;

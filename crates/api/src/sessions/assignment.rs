@@ -1,7 +1,7 @@
 //! Returns the partitions of a session, or assigns others manually.
 
 use sluice_actors::Assignment;
-use sluice_wire::by_partition::ListedPartitions;
+use sluice_wire::sessions::{AssignRequest, AssignmentResponse};
 
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
@@ -19,22 +19,10 @@ operation! {
     }
 }
 
-/// The partitions that a session holds.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"assignment": {"orders": [0, 1]}, "generation": 2}))]
-#[schema(as = AssignmentResult)]
-pub(super) struct AssignmentResponse {
-    assignment: ApiPartitions,
-    /// If it has changed, the assignment has changed.
-    generation: i32,
-}
-
-impl From<Assignment> for AssignmentResponse {
-    fn from(assigned: Assignment) -> Self {
-        Self {
-            assignment: ApiPartitions(assigned.assignment),
-            generation: assigned.generation,
-        }
+fn response(assigned: Assignment) -> AssignmentResponse {
+    AssignmentResponse {
+        assignment: ApiPartitions(assigned.assignment),
+        generation: assigned.generation,
     }
 }
 
@@ -58,7 +46,7 @@ impl OwnerCall for GetAssignment {
     }
 
     async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
-        Ok(here.target.handle().assignment().await?.into())
+        Ok(response(here.target.handle().assignment().await?))
     }
 }
 
@@ -85,22 +73,6 @@ operation! {
         responses((status = 200, description = "The partitions of the session", body = AssignmentResponse)),
     }
 }
-
-/// The partitions for a manual assignment.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topics": {"orders": [0, 1]}}))]
-pub(super) struct AssignRequest {
-    /// The numbers of the partitions, by topic: at least one partition, at most 1,000 topics and
-    /// 10,000 partitions.
-    #[schema(value_type = BTreeMap<ApiTopicName, PartitionList>)]
-    pub(super) topics: ListedPartitions,
-}
-
-/// The numbers of partitions of one topic, at least one.
-#[derive(Serialize, ToSchema)]
-#[schema(min_items = 1)]
-struct PartitionList(Vec<ApiPartition>);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Assign {
@@ -157,6 +129,6 @@ impl OwnerCall for Assign {
         };
         here.call.caller().check(&applied)?;
         let assigning = session.assign(self.partitions.clone(), here.call.deadline());
-        Ok(assigning.await?.into())
+        Ok(response(assigning.await?))
     }
 }

@@ -3,8 +3,9 @@
 use sluice_actors::{Commit, SessionError};
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_wire::by_partition::ByPartition;
+use sluice_wire::sessions::{CommitRequest, CommitResponse};
 
-use super::{CursorText, SESSION_ERRORS, ToSession};
+use super::{SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
@@ -43,42 +44,6 @@ operation! {
         request_body = Option<CommitRequest>,
         responses((status = 200, description = "The offsets, which the broker has acknowledged", body = CommitResponse)),
     }
-}
-
-/// The offsets to commit, with `offsets` or `cursor`. Without either, everything that has been
-/// delivered to the client is committed.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({}))]
-struct CommitRequest {
-    /// The offset of the next record to read, for each partition: at most 1,000 topics and 10,000
-    /// partitions. Cannot be combined with `cursor`.
-    #[schema(value_type = Option<ApiOffsets>)]
-    offsets: Option<ByPartition<ApiOffset>>,
-    /// The `cursor` of a response, whose positions are committed. Cannot be combined with
-    /// `offsets`.
-    cursor: Option<CursorText>,
-    /// With `cursor`, for a partly processed response: commits only these partitions, up to these
-    /// offsets.
-    #[schema(value_type = Option<ApiOffsets>)]
-    up_to: Option<ByPartition<ApiOffset>>,
-}
-
-/// The result of a commit.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"offsets": {"orders": {"0": 10}}, "not_assigned": {"orders": [1]}, "generation": 3}))]
-#[schema(as = CommitResult)]
-pub(super) struct CommitResponse {
-    /// The committed offsets. They can be higher than in the request, because offsets without a
-    /// record are skipped.
-    offsets: ApiOffsets,
-    /// Partitions that the session has lost, whose topic was deleted, or whose offset is from before a
-    /// reset of the group's offsets. They were not committed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    not_assigned: Option<ApiPartitions>,
-    /// If it has changed, the assignment has changed.
-    generation: i32,
 }
 
 pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Commit, Problem> {

@@ -7,9 +7,10 @@ use sluice_cluster::operations::Addressed;
 use sluice_cluster::ownership::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
+use sluice_wire::sessions::{ConsumeRequest, ConsumeResponse};
 
 use super::response_writer::RecordsWriter;
-use super::{CursorText, Poll, SESSION_ERRORS, ToSession};
+use super::{Poll, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 operation! {
@@ -39,33 +40,6 @@ operation! {
         request_body = Option<ConsumeRequest>,
         responses((status = 200, description = "The records; none if the timeout has passed", body = ConsumeResponse)),
     }
-}
-
-/// The options of a poll.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"timeout_ms": 5000, "max_records": 100}))]
-struct ConsumeRequest {
-    /// How long to wait for the first record, in milliseconds: {min} to {max}, by default {default}.
-    #[schema(default = 30_000)]
-    timeout_ms: Integer<0, 300_000>,
-    /// The most records in the response: {min} to {max}, by default {default}.
-    #[schema(default = 500)]
-    max_records: Integer<1, 10_000>,
-    /// The most bytes of keys, values and headers in the response: {min} to {max}, by default
-    /// {default}. The first record is returned even if it has more.
-    #[schema(default = 1_048_576)]
-    max_bytes_total: Integer<1, 67_108_864>,
-    /// How headers are returned, by default `{default}`.
-    #[schema(default = "object")]
-    headers_format: ApiHeadersFormat,
-    /// The `cursor` of the last response that the client has received. The poll continues exactly
-    /// after that response.
-    after: Option<CursorText>,
-    /// Whether `after` is committed first, by default `{default}`. The status is 200 only if the
-    /// commit has succeeded. Requires `after`.
-    #[schema(default = false)]
-    commit: bool,
 }
 
 /// A poll of this API.
@@ -138,29 +112,6 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Consume,
         max_records: body.max_records.non_zero(),
         headers_format: body.headers_format.0,
     })
-}
-
-// A response of a running session is written by hand, from the memory of librdkafka.
-/// The records of a poll.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"records": [{"topic": "orders", "partition": 0, "offset": 0, "timestamp": 1704537600000i64, "key": "order-123", "value": {"order_id": "123"}, "headers": {"correlation_id": "abc-123"}}], "timestamp": 1704537600500i64, "cursor": "…", "generation": 1}))]
-#[schema(as = ConsumeResult)]
-struct ConsumeResponse {
-    /// Send it as `after` in the next poll, or commit it.
-    #[schema(max_length = 16384)]
-    cursor: String,
-    /// If it has changed, the assignment has changed. 0 while the session has no assignment, or if
-    /// it had no owner while the poll waited.
-    generation: i32,
-    /// An explanation for people if there are no records because the session has no partitions.
-    /// Otherwise absent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    hint: Option<String>,
-    /// The records. Empty if `timeout_ms` has passed.
-    records: Vec<Record>,
-    /// The time of the response, in milliseconds since 1970-01-01 UTC.
-    timestamp: i64,
 }
 
 async fn consume(request: &mut RequestContext) -> Result<Reply, Problem> {

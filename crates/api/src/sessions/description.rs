@@ -3,38 +3,15 @@
 use sluice_actors::SnapshotState;
 use sluice_cluster::ownership::{DeleteReason, Error, SessionDescription};
 use sluice_monitor::RecentSession;
-use sluice_types::{AdminRight, Offsets, PartitionMap};
+use sluice_types::AdminRight;
+use sluice_wire::sessions::{
+    ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
+};
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
 use crate::admin::scope::team_sees;
 use crate::prelude::*;
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct DeleteQuery {
-    /// The topic of the record on which the client has failed. It is ignored if the session does not
-    /// read this topic
-    failed_topic: Option<FailedTopic>,
-    /// The partition of that record
-    failed_partition: Option<PartitionInQuery>,
-    /// The offset of that record
-    failed_offset: Option<OffsetInQuery>,
-}
-
-/// The name of a topic. It has no example, because `/docs` would send that without the other two
-/// parameters.
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-struct FailedTopic(TopicName);
-
-inline_schema!(FailedTopic = json!({"type": "string", "minLength": 1, "maxLength": 249}));
-
-impl FailedTopic {
-    fn parse(text: &str) -> Result<Self, String> {
-        parse_text(text).map(Self)
-    }
-}
 
 fn parse_reason(request: &RequestContext) -> Result<DeleteReason, Problem> {
     let (query, errors) = request.query();
@@ -178,7 +155,7 @@ impl OwnerCall for Describe {
     async fn run(&self, here: Here<'_, SessionEntry>) -> Result<Self::Output, CallError> {
         let ownership = &here.node.ownership;
         let describing = ownership.describe_session(here.target.clone(), here.call.deadline());
-        Ok(json_payload(&ApiConsumer::from(describing.await?))?)
+        Ok(json_payload(&response(describing.await?))?)
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
@@ -186,117 +163,43 @@ impl OwnerCall for Describe {
     }
 }
 
-/// A session. While it is `moving`, the members that only a running session knows are `null`.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Consumer)]
-#[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "state": "running", "owner": "sluice-0", "epoch": 1, "generation": 1, "assignment": {"orders": [0]}, "positions": {"orders": {"0": 12}}, "committed": {"orders": {"0": 10}}, "lag": {"orders": {"0": 3}}, "idle_ms": 250, "created_at": 1704537600000i64, "options": {"auto_offset_reset": "earliest", "session_timeout_ms": 600000, "auto_commit": false, "auto_commit_interval_ms": 5000, "isolation_level": "read_committed", "key_format": "string", "value_format": "json", "protobuf_names": "json", "protobuf_defaults": false, "assignment_strategy": "cooperative-sticky", "client_id": "sluice"}}))]
-struct ApiConsumer {
-    /// The partitions that the session holds.
-    #[schema(value_type = Option<BTreeMap<ApiTopicName, Vec<ApiPartition>>>, required)]
-    assignment: Option<Partitions>,
-    /// The committed offsets of the group for these partitions, where there are any. `{}` if Kafka
-    /// does not respond in time.
-    #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiOffset>>>, required)]
-    committed: Option<Offsets>,
-    consumer_id: ApiConsumerId,
-    /// When the session was created, in milliseconds since 1970-01-01 UTC.
-    created_at: i64,
-    /// A number that grows each time the session is reopened.
-    epoch: u64,
-    /// If it has changed, the assignment has changed.
-    #[schema(required)]
-    generation: Option<i32>,
-    group_id: ApiGroupId,
-    /// The time since the last request that renewed the session, in milliseconds.
-    #[schema(value_type = Option<u64>, required)]
-    idle_ms: Option<u128>,
-    /// The number of records between the position and the end of each partition. `{}` if Kafka does
-    /// not respond in time.
-    #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, i64>>>, required)]
-    lag: Option<PartitionMap<i64>>,
-    mode: ApiAssignmentMode,
-    options: ConsumerOptions,
-    /// The name of the node that runs the session.
-    owner: String,
-    /// The next offset that a poll will return, for each partition.
-    #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiOffset>>>, required)]
-    positions: Option<Offsets>,
-    state: ConsumerState,
-    #[schema(value_type = Vec<ApiTopicName>)]
-    topics: Vec<TopicName>,
-}
-
-/// The state of a session. `running`: it has its partitions; `joining`: it waits for the group to
-/// assign partitions; `moving`: it is being reopened, after a failure or the loss of its node.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-enum ConsumerState {
-    Running,
-    Moving,
-    Joining,
-}
-
-/// The options with which the session was subscribed, with the defaults filled in.
-#[derive(Serialize, ToSchema)]
-struct ConsumerOptions {
-    assignment_strategy: ApiAssignmentStrategy,
-    auto_commit: bool,
-    #[schema(value_type = i64)]
-    auto_commit_interval_ms: u128,
-    auto_offset_reset: ApiOffsetReset,
-    client_id: String,
-    isolation_level: ApiIsolationLevel,
-    /// The filter of the subscribe request, if it had one. The access rules can add to it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    filter: Option<ApiFilter>,
-    key_format: ApiFormat,
-    protobuf_defaults: bool,
-    protobuf_names: ApiProtobufNames,
-    #[schema(value_type = i64)]
-    session_timeout_ms: u128,
-    value_format: ApiFormat,
-}
-
-impl From<SessionDescription> for ApiConsumer {
-    fn from(described: SessionDescription) -> Self {
-        let view = &described.view;
-        let now = described.snapshot.as_ref();
-        let spec = &view.spec;
-        Self {
-            assignment: now.map(|now| now.assignment.assignment.clone()),
-            committed: now.map(|now| now.committed.clone()),
-            consumer_id: ApiConsumerId::from(&view.id),
-            created_at: view.created_at.as_millis(),
-            epoch: now.map_or(view.epoch, |now| now.claim.epoch).get(),
-            generation: now.map(|now| now.assignment.generation),
-            group_id: ApiGroupId(spec.group_id.clone()),
-            idle_ms: now.map(|now| now.idle_time.as_millis()),
-            lag: now.map(|now| now.lag.clone()),
-            mode: now.map_or(&view.mode, |now| &now.mode).into(),
-            options: ConsumerOptions {
-                assignment_strategy: ApiAssignmentStrategy(spec.assignment_strategy),
-                auto_commit: spec.auto_commit,
-                auto_commit_interval_ms: spec.auto_commit_interval.as_millis(),
-                auto_offset_reset: ApiOffsetReset(spec.auto_offset_reset),
-                client_id: spec.client_id.clone(),
-                isolation_level: ApiIsolationLevel(spec.isolation_level),
-                filter: Some(ApiFilter(spec.options.filter.requested.clone()))
-                    .filter(|filter| !filter.0.is_empty()),
-                key_format: ApiFormat(spec.key_format),
-                protobuf_defaults: spec.options.protobuf.defaults,
-                protobuf_names: ApiProtobufNames(spec.options.protobuf.names),
-                session_timeout_ms: spec.session_timeout.as_millis(),
-                value_format: ApiFormat(spec.value_format),
-            },
-            owner: view.owner.name.to_string(),
-            positions: now.map(|now| now.positions.clone()),
-            state: match now.map(|now| now.state) {
-                Some(SnapshotState::Running) => ConsumerState::Running,
-                Some(SnapshotState::Joining) => ConsumerState::Joining,
-                None => ConsumerState::Moving,
-            },
-            topics: spec.topics.clone(),
-        }
+fn response(described: SessionDescription) -> ApiConsumer {
+    let view = &described.view;
+    let now = described.snapshot.as_ref();
+    let spec = &view.spec;
+    ApiConsumer {
+        assignment: now.map(|now| now.assignment.assignment.clone()),
+        committed: now.map(|now| now.committed.clone()),
+        consumer_id: ApiConsumerId::from(&view.id),
+        created_at: view.created_at.as_millis(),
+        epoch: now.map_or(view.epoch, |now| now.claim.epoch).get(),
+        generation: now.map(|now| now.assignment.generation),
+        group_id: ApiGroupId(spec.group_id.clone()),
+        idle_ms: now.map(|now| now.idle_time.as_millis()),
+        lag: now.map(|now| now.lag.clone()),
+        mode: now.map_or(&view.mode, |now| &now.mode).into(),
+        options: ConsumerOptions {
+            assignment_strategy: ApiAssignmentStrategy(spec.assignment_strategy),
+            auto_commit: spec.auto_commit,
+            auto_commit_interval_ms: spec.auto_commit_interval.as_millis(),
+            auto_offset_reset: ApiOffsetReset(spec.auto_offset_reset),
+            client_id: spec.client_id.clone(),
+            isolation_level: ApiIsolationLevel(spec.isolation_level),
+            filter: Some(ApiFilter(spec.options.filter.requested.clone()))
+                .filter(|filter| !filter.0.is_empty()),
+            key_format: ApiFormat(spec.key_format),
+            protobuf_defaults: spec.options.protobuf.defaults,
+            protobuf_names: ApiProtobufNames(spec.options.protobuf.names),
+            session_timeout_ms: spec.session_timeout.as_millis(),
+            value_format: ApiFormat(spec.value_format),
+        },
+        owner: view.owner.name.to_string(),
+        positions: now.map(|now| now.positions.clone()),
+        state: match now.map(|now| now.state) {
+            Some(SnapshotState::Running) => ConsumerState::Running,
+            Some(SnapshotState::Joining) => ConsumerState::Joining,
+            None => ConsumerState::Moving,
+        },
+        topics: spec.topics.clone(),
     }
 }

@@ -86,21 +86,3 @@ const READ_ERRORS: &[&[Code]] = &[
         Code::RebalanceInProgress,
     ],
 ];
-
-/// The longest cursor, in bytes.
-const MAX_CURSOR_LENGTH: usize = 16 * 1024;
-
-/// A cursor in a request. Only its session can decode it.
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(String) = Self::parse -> String)]
-struct CursorText(String);
-
-inline_schema!(
-    CursorText = json!({"type": "string", "minLength": 1, "maxLength": MAX_CURSOR_LENGTH})
-);
-
-impl CursorText {
-    fn parse(text: String) -> Result<Self, String> {
-        check_length(text.len(), MAX_CURSOR_LENGTH).map(|()| Self(text))
-    }
-}

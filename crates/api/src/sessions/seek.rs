@@ -3,7 +3,7 @@
 use sluice_actors::Seek;
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_kafka::SeekTarget;
-use sluice_wire::by_partition::ByPartition;
+use sluice_wire::sessions::{ApiSeekTarget, LogEnd, PositionResponse, SeekRequest, SeekResponse};
 
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
@@ -39,89 +39,12 @@ operation! {
     }
 }
 
-/// The target of a seek: for one partition, for all partitions of a topic that the session holds,
-/// or for several partitions.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 5}))]
-struct SeekRequest {
-    /// The topic. Required without `offsets`.
-    topic: Option<ApiTopicName>,
-    /// The partition. Without it, all partitions of the topic that the session holds.
-    #[schema(value_type = Option<i32>, minimum = 0, maximum = 2147483647)]
-    partition: Option<ApiPartition>,
-    /// An offset, `earliest` or `latest`. Without `offsets`, either this or `timestamp` is
-    /// required.
-    offset: Option<ApiSeekTarget>,
-    /// Instead of `offset`: the first record at or after this time, in milliseconds since
-    /// 1970-01-01 UTC, or the end of the partition if there is none.
-    timestamp: Option<Integer<0, { i64::MAX }>>,
-    /// Instead of all other fields: the target of each partition, for at most 1,000 topics and 10,000
-    /// partitions.
-    #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiSeekTarget>>>)]
-    offsets: Option<ByPartition<ApiSeekTarget>>,
-}
-
-/// An offset, `earliest` or `latest`.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-#[schema(as = SeekTarget)]
-#[serde(untagged)]
-enum ApiSeekTarget {
-    Offset(ApiOffset),
-    End(LogEnd),
-}
-
-/// `earliest`: the oldest record of the partition; `latest`: its end, after the newest record.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-enum LogEnd {
-    Earliest,
-    Latest,
-}
-
-impl ApiSeekTarget {
-    fn parse(value: &Value) -> Result<Self, String> {
-        match value.as_str() {
-            Some("earliest") => Ok(Self::End(LogEnd::Earliest)),
-            Some("latest") => Ok(Self::End(LogEnd::Latest)),
-            _ => ApiOffset::parse(value).map(Self::Offset).map_err(|_| {
-                let max = ApiOffset::MAX;
-                must_be(
-                    format!("an offset from 0 to {max}, \"earliest\" or \"latest\""),
-                    value,
-                )
-            }),
-        }
+fn target_of(given: &ApiSeekTarget) -> SeekTarget {
+    match given {
+        ApiSeekTarget::Offset(offset) => SeekTarget::Offset(offset.0),
+        ApiSeekTarget::End(LogEnd::Earliest) => SeekTarget::Earliest,
+        ApiSeekTarget::End(LogEnd::Latest) => SeekTarget::Latest,
     }
-
-    fn target(&self) -> SeekTarget {
-        match self {
-            Self::Offset(offset) => SeekTarget::Offset(offset.0),
-            Self::End(LogEnd::Earliest) => SeekTarget::Earliest,
-            Self::End(LogEnd::Latest) => SeekTarget::Latest,
-        }
-    }
-}
-
-/// The new offsets. If the request has `partition`, the response has `topic`, `partition` and
-/// `offset`; otherwise `offsets`.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topic": "orders", "partition": 0, "offset": 5}))]
-#[schema(as = SeekResult)]
-pub(super) struct SeekResponse {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    offset: Option<ApiOffset>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    offsets: Option<ApiOffsets>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    partition: Option<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    topic: Option<ApiTopicName>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -138,7 +61,7 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<SeekInpu
     let by_time = body
         .timestamp
         .map(|millis| SeekTarget::Timestamp(Timestamp::from_millis(millis.get())));
-    let target = body.offset.map(|offset| offset.target()).or(by_time);
+    let target = body.offset.as_ref().map(target_of).or(by_time);
     let (seek, single_partition) = match (body.topic.zip(target), body.partition) {
         (Some((topic, target)), None) => (Seek::Topic(topic.0, target), None),
         (Some((ApiTopicName(topic), target)), Some(ApiPartition(partition))) => {
@@ -151,7 +74,7 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<SeekInpu
         (None, _) => {
             let targets = body.offsets.iter().flat_map(|offsets| offsets.0.iter());
             (
-                Seek::Partitions(targets.map(|(at, to)| (at, to.target())).collect()),
+                Seek::Partitions(targets.map(|(at, to)| (at, target_of(to))).collect()),
                 None,
             )
         }
@@ -231,17 +154,6 @@ operation! {
         params(("id" = ApiConsumerId, Path, description = "The session")),
         responses((status = 200, description = "The positions", body = PositionResponse)),
     }
-}
-
-/// The positions of a session.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"offsets": {"orders": {"0": 10}}, "generation": 1}))]
-#[schema(as = PositionResult)]
-pub(super) struct PositionResponse {
-    /// The next offset that a poll will return, for every partition of the session.
-    offsets: ApiOffsets,
-    /// If it has changed, the assignment has changed.
-    generation: i32,
 }
 
 async fn position(request: &mut RequestContext) -> Result<Reply, Problem> {

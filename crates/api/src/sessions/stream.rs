@@ -12,10 +12,11 @@ use futures::{Stream, stream};
 use sluice_cluster::operations::Addressed;
 use sluice_kafka::Cursor;
 use sluice_types::CreationStamp;
+use sluice_wire::sessions::StreamQuery;
 use tokio::time::{Instant, sleep_until};
 
 use super::consume::{self, Consume, poll_session};
-use super::{CursorText, SESSION_ERRORS, ToSession};
+use super::{SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
 /// How long each poll waits. A cursor that only filtered records have moved is sent this often.
@@ -53,20 +54,6 @@ operation! {
             ("text/event-stream"), ("application/x-ndjson"),
         ))),
     }
-}
-
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-struct StreamQuery {
-    /// The `cursor` of the subscribe, or of the last response that the client has received. The
-    /// header `Last-Event-ID` replaces it
-    after: Option<CursorText>,
-    /// The most records in an event; by default as in a poll
-    max_records: Option<Limit<10_000>>,
-    /// The most bytes of keys, values and headers in an event; by default as in a poll
-    max_bytes_total: Option<Limit<67_108_864>>,
-    /// How headers are returned; by default as an object
-    headers_format: Option<ApiHeadersFormat>,
 }
 
 struct Subscriber(Addressed<Consume>);
@@ -176,9 +163,7 @@ impl PollLoop {
                         Code::Superseded => self.opened_at.elapsed() < TAKEOVER_TIME,
                         Code::NodeBusy => true,
                         Code::ShuttingDown | Code::Internal => false,
-                        code => {
-                            code.info().status.is_server_error() && failing_time < MAX_FAILING_TIME
-                        }
+                        code => code.info().status >= 500 && failing_time < MAX_FAILING_TIME,
                     };
                     if !polls_again {
                         return Err(problem);

@@ -2,14 +2,16 @@
 
 use sluice_access_rules::{Caller, subscribe_rights};
 use sluice_actors::ResumeFrom;
+use sluice_cluster::ownership::compile_pattern;
 use sluice_kafka::Cursor;
-use sluice_types::{
-    AssignmentStrategy, ConsumerName, OffsetReset, SessionOptions, SessionSpec, TopicSelector,
+use sluice_types::{AssignmentStrategy, OffsetReset, SessionOptions, SessionSpec, TopicSelector};
+use sluice_wire::sessions::{
+    ChosenId, CursorText, SubscribeRequest, SubscribeResponse, TopicPattern,
 };
 use tracing::Span;
 
+use super::NewSession;
 use super::response_writer::NO_PARTITIONS_HINT;
-use super::{CursorText, NewSession};
 use crate::prelude::*;
 
 operation! {
@@ -39,146 +41,6 @@ operation! {
     }
 }
 
-/// The specification of a session.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "value_format": "json", "auto_offset_reset": "earliest", "session_timeout_ms": 600000}))]
-struct SubscribeRequest {
-    /// The consumer group that the session joins.
-    group_id: ApiGroupId,
-    /// The topics to read: {min} to {max}, all different. Required without `topic_pattern`.
-    topics: Option<SessionTopics>,
-    /// Instead of `topics`: a regular expression for whole names. The session reads the matching
-    /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Topics
-    /// that appear later are read from their beginning. Names that begin with `__` never match.
-    topic_pattern: Option<TopicPattern>,
-    /// Where to start in a partition for which the group has no committed offset: `earliest`,
-    /// `latest` or `none` (an error). The default is the node's `auto.offset.reset`; without it,
-    /// `latest`.
-    auto_offset_reset: Option<ApiOffsetReset>,
-    /// How long the session lives without a request that renews it, in milliseconds: {min} to
-    /// {max}, by default {default}.
-    #[schema(default = 30_000)]
-    session_timeout_ms: Integer<1_000, 3_600_000>,
-    /// Whether the session itself commits what the client has acknowledged, by default `{default}`.
-    #[schema(default = false)]
-    auto_commit: bool,
-    /// The shortest time between two automatic commits, in milliseconds: {min} to {max}, by default
-    /// {default}.
-    #[schema(default = 5_000)]
-    auto_commit_interval_ms: Integer<1, 3_600_000>,
-    /// By default `{default}`. With `read_uncommitted`, records of open and aborted
-    /// transactions are returned too.
-    #[schema(default = "read_committed")]
-    isolation_level: ApiIsolationLevel,
-    /// How keys are returned, by default `{default}`. Without a schema registry, formats with
-    /// schemas and `auto` get 422 `schema_registry_not_configured`.
-    #[schema(default = "string")]
-    key_format: ApiFormat,
-    /// How values are returned, by default `{default}`.
-    #[schema(default = "string")]
-    value_format: ApiFormat,
-    /// The names of the fields of Protobuf messages, by default `json`.
-    #[schema(default = "json")]
-    protobuf_names: ApiProtobufNames,
-    /// Whether fields of Protobuf messages that have their default value are returned too, by
-    /// default `{default}`.
-    #[schema(default = false)]
-    protobuf_defaults: bool,
-    /// The records that the session returns; by default all. The others move its position and its
-    /// commits forward like offsets without a record.
-    filter: Option<ApiFilter>,
-    /// All members of a group must use the same strategy, otherwise the response is 409
-    /// `inconsistent_group_protocol`. The default is set in the node's configuration; without it,
-    /// `cooperative-sticky`.
-    assignment_strategy: Option<ApiAssignmentStrategy>,
-    /// Kafka's `client.id`, for the logs and quotas of the brokers: {min} to {max} characters, without
-    /// control characters, by default `{default}`.
-    #[schema(default = "sluice")]
-    client_id: ClientId,
-    /// The id of the session, by default a new UUID. With an id, the request can be repeated
-    /// without creating a second session. `subscribe` is not allowed.
-    #[schema(value_type = Option<ApiConsumerId>)]
-    consumer_id: Option<ChosenId>,
-    /// A cursor of this `consumer_id`, which is required with it. If the session still exists,
-    /// reading continues exactly after this cursor.
-    after: Option<CursorText>,
-}
-
-/// A session and its partitions.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "assignment": {"orders": [0, 1, 2]}, "cursor": "…", "generation": 1}))]
-#[schema(as = SubscribeResult)]
-pub(super) struct SubscribeResponse {
-    /// The partitions that the group has assigned to the session so far. `{}` is possible.
-    assignment: ApiPartitions,
-    consumer_id: ApiConsumerId,
-    /// Where reading starts. Send it as `after` in the first poll, or commit it.
-    #[schema(max_length = 16384)]
-    cursor: String,
-    /// If it has changed, the assignment has changed. 0 while the session has no assignment.
-    generation: i32,
-    group_id: ApiGroupId,
-    /// An explanation for people if the session has no partitions. Otherwise absent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    hint: Option<String>,
-    #[schema(value_type = Vec<ApiTopicName>)]
-    topics: Vec<TopicName>,
-}
-
-const MAX_CLIENT_ID_LENGTH: usize = 249;
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(String) = Self::parse -> String)]
-struct ClientId(String);
-
-inline_schema!(
-    ClientId = json!({
-        "type": "string", "minLength": 1, "maxLength": MAX_CLIENT_ID_LENGTH,
-        "pattern": "^[^\\x00-\\x1f\\x7f]+$",
-    })
-);
-
-impl ClientId {
-    fn parse(text: String) -> Result<Self, String> {
-        check_length(text.chars().count(), MAX_CLIENT_ID_LENGTH)?;
-        if text.chars().any(char::is_control) {
-            Err("must not have control characters".to_owned())
-        } else {
-            Ok(Self(text))
-        }
-    }
-}
-
-/// Ids that cannot be used in a path: `subscribe` has its own route, and HTTP clients resolve `.`
-/// and `..`.
-const RESERVED_IDS: &[&str] = &["subscribe", ".", ".."];
-
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
-struct ChosenId(ConsumerId);
-
-impl ChosenId {
-    fn parse(text: &str) -> Result<Self, String> {
-        if RESERVED_IDS.contains(&text) {
-            return Err(format!(
-                "must not be {text:?}, because a path cannot contain it"
-            ));
-        }
-        let name: ConsumerName = parse_text(text)?;
-        let id = ConsumerId::from(name);
-        // Otherwise, a client could keep all others from using `POST /consume` for a topic.
-        if id.is_shared() {
-            let prefix = ConsumerId::SHARED_PREFIX;
-            return Err(format!(
-                "must not begin with {prefix:?}, as the ids of the sessions behind POST /consume do"
-            ));
-        }
-        Ok(Self(id))
-    }
-}
-
 /// What the body of a subscribe request asks for.
 #[derive(Debug)]
 pub(super) struct Subscription {
@@ -189,12 +51,16 @@ pub(super) struct Subscription {
     resume_from: ResumeFrom,
 }
 
-/// Requires either `topics` or `topic_pattern`.
+/// Requires either `topics` or a valid `topic_pattern`.
 pub(super) fn require_topics<T: RequestType>(fields: &mut Fields<T>) {
     if !fields.has("topic_pattern") {
         fields.require("topics");
     } else if fields.has("topics") {
         fields.refuse("topic_pattern", "cannot be combined with topics");
+    } else if let Some(TopicPattern(pattern)) = fields.get("topic_pattern")
+        && let Err(message) = compile_pattern(&pattern)
+    {
+        fields.refuse("topic_pattern", message);
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sluice_actors::ResumeFrom;
 use sluice_runtime::Deadline;
 use sluice_types::TopicSelector;
+use sluice_wire::sessions::{SubscriptionRequest, SubscriptionResponse};
 
 use super::subscribe::require_topics;
 use super::{SESSION_ERRORS, ToSession};
@@ -29,27 +30,6 @@ operation! {
         request_body = SubscriptionRequest,
         responses((status = 200, description = "The topics of the session", body = SubscriptionResponse)),
     }
-}
-
-/// The new subscription: either `topics` or `topic_pattern`.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"topics": ["orders"]}))]
-struct SubscriptionRequest {
-    /// The topics to read: {min} to {max}, all different.
-    topics: Option<SessionTopics>,
-    /// A regular expression for the whole names of the topics, as in a subscribe request.
-    topic_pattern: Option<TopicPattern>,
-}
-
-/// The topics that a session reads.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topics": ["orders"]}))]
-#[schema(as = SubscriptionResult)]
-pub(super) struct SubscriptionResponse {
-    /// With a pattern, those that match now.
-    #[schema(value_type = Vec<ApiTopicName>)]
-    topics: Vec<TopicName>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use sluice_http::input::test_inputs::{
 use sluice_http::input::{FieldErrors, Fields, json};
 use sluice_kafka::SeekTarget;
 use sluice_types::{AssignmentStrategy, Format, OffsetReset, Partitions, Timestamp};
+use sluice_wire::sessions::AssignRequest;
 
-use super::assignment::AssignRequest;
 use super::subscribe::Subscription;
 use super::{API, commit, consume, seek, subscribe};
 use crate::tests::{described_alone, example_of};

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use futures::{Stream, stream};
 use sluice_streams::{EventWriter, Notice};
+use sluice_wire::streams::TopicStreamQuery;
 
-use super::query::{StreamRequest, TopicStreamQuery};
+use super::query::StreamRequest;
 use crate::prelude::*;
 
 operation! {

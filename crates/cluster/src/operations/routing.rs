@@ -35,6 +35,7 @@
 use std::pin::pin;
 
 use serde::{Deserialize, Serialize};
+pub use sluice_wire::problem::Applied;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -78,34 +79,6 @@ impl Effect {
             Applied::Unknown => self != Self::WriteOnce,
             Applied::Refused | Applied::No | Applied::Failed => false,
         }
-    }
-}
-
-/// Whether a request that ended with an error was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Applied {
-    /// The request was not applied, not by an earlier attempt either: it is refused.
-    Refused,
-    /// This attempt has not applied the request. An earlier one may have.
-    No,
-    /// This attempt has not applied the request, because its node stops, is not the owner, or
-    /// cannot be reached. Another node may be able to.
-    NotHere,
-    /// This attempt has not applied the request, because its node is cut off from the cluster.
-    /// Another node may be able to.
-    CutOff,
-    /// The request may have been applied. Another node may be able to find out.
-    Unknown,
-    /// The request may have been applied. A bug or a refused record has ended this attempt, and
-    /// could end the next one too.
-    Failed,
-}
-
-impl Applied {
-    /// Returns whether this attempt has not applied the request, while an earlier or a later one
-    /// may.
-    pub fn is_temporary_refusal(self) -> bool {
-        matches!(self, Self::No | Self::NotHere | Self::CutOff)
     }
 }
 

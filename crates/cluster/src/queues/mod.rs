@@ -26,6 +26,6 @@ pub use cluster_queues::{ClusterQueues, KnownQueue, QueueResponse, Receive};
 pub use definition::{PutMode, QueueTemplate};
 pub use error::Error;
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
-pub use owning::{QueueStatuses, StatusQuery};
+pub use owning::{QueueStatuses, StatusQuery, StorageFactory};
 pub use rights::{QueueAccess, configure_rights, push_rights};
 pub use running::RunningQueue;

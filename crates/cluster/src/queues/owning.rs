@@ -11,7 +11,7 @@ use prometheus::{Gauge, IntGauge};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_queues::{
-    Error, KafkaStorage, Memory, Queue, QueueFigures, QueueParts, QueueStatus, RecoveryCause,
+    Error, Memory, OwnerStorage, Queue, QueueFigures, QueueParts, QueueStatus, RecoveryCause,
 };
 use sluice_runtime::Backoff;
 use sluice_types::{QueueName, QueueSpec};
@@ -41,6 +41,9 @@ const SLOW_OPEN: Duration = Duration::from_secs(2);
 const MISSING_LOG_ATTEMPTS: u32 = 5;
 
 pub type QueueStatuses = BTreeMap<QueueName, QueueStatus>;
+
+/// A function that connects a queue to its storage, whenever the queue is opened.
+pub type StorageFactory = Arc<dyn Fn(&QueueName) -> Arc<dyn OwnerStorage> + Send + Sync>;
 
 /// A query to a node about this queue if it owns it, or about all that it owns.
 #[derive(Serialize, Deserialize)]
@@ -111,7 +114,7 @@ impl Owned {
 /// A queue that has just been opened.
 struct Opened {
     queue: Queue,
-    storage: Arc<KafkaStorage>,
+    storage: Arc<dyn OwnerStorage>,
     /// The configuration that its delivery log has.
     stored_spec: Arc<QueueSpec>,
     /// Whether the log says that the queue has stored its progress before.
@@ -209,9 +212,16 @@ impl ClusterQueues {
 
     /// Opens and stops queues as the registry changes. Never returns.
     pub async fn run(self, peers: impl Peers + Clone) {
+        let this = self.clone();
+        let in_kafka: StorageFactory = Arc::new(move |name| Arc::new(this.storage(name)));
+        self.run_with_storage(peers, in_kafka).await;
+    }
+
+    /// Like [`run`](Self::run), with any storage in place of Kafka.
+    pub async fn run_with_storage(self, peers: impl Peers + Clone, storages: StorageFactory) {
         let mut changes = self.0.registry.watch_queues();
         loop {
-            self.reconcile(&peers);
+            self.reconcile(&peers, &storages);
             tokio::select! {
                 () = changes.changed() => {}
                 _ = timeout(CHECK_INTERVAL, self.0.owned.wants_check.notified()) => {}
@@ -219,7 +229,7 @@ impl ClusterQueues {
         }
     }
 
-    fn reconcile(&self, peers: &(impl Peers + Clone)) {
+    fn reconcile(&self, peers: &(impl Peers + Clone), storages: &StorageFactory) {
         let mut slots = self.0.owned.slots.lock();
         let mut queues = BTreeMap::from_iter(self.0.registry.queues());
         slots.retain(|name, slot| {
@@ -236,7 +246,7 @@ impl ClusterQueues {
             let span = tracing::info_span!(parent: None, "queue", queue = %name);
             let task = tokio::spawn(
                 self.clone()
-                    .own(name.clone(), peers.clone(), stopped)
+                    .own(name.clone(), peers.clone(), Arc::clone(storages), stopped)
                     .instrument(span),
             );
             slots.insert(
@@ -251,7 +261,13 @@ impl ClusterQueues {
     }
 
     /// Runs a queue until it must stop, and opens it again whenever it is fenced.
-    async fn own(self, name: QueueName, peers: impl Peers, stopped: oneshot::Receiver<()>) {
+    async fn own(
+        self,
+        name: QueueName,
+        peers: impl Peers,
+        storages: StorageFactory,
+        stopped: oneshot::Receiver<()>,
+    ) {
         let owned = &self.0.owned;
         let mut stopped = pin!(stopped);
         let mut failures = 0_u32;
@@ -263,7 +279,7 @@ impl ClusterQueues {
                     OPEN_BACKOFF.delay(failures)
                 })
                 .await;
-                self.open(&name, &peers).await
+                self.open(&name, &peers, &storages).await
             };
             let opened = tokio::select! {
                 _ = &mut stopped => return,
@@ -324,13 +340,18 @@ impl ClusterQueues {
         }
     }
 
-    async fn open(&self, name: &QueueName, peers: &impl Peers) -> Result<Opened, Error> {
+    async fn open(
+        &self,
+        name: &QueueName,
+        peers: &impl Peers,
+        storages: &StorageFactory,
+    ) -> Result<Opened, Error> {
         let this = &*self.0;
         let measuring = ClusterClock::measure(&this.registry, &this.identity, peers);
         let handover = timeout(HANDOVER_TIME, self.wait_for_handover(name, peers));
         let _ = tokio::join!(handover, measuring);
         let permit = this.owned.opening.acquire().await;
-        let mut claiming = pin!(self.claim(name));
+        let mut claiming = pin!(self.claim(name, storages(name)));
         if let Ok(claimed) = timeout(SLOW_OPEN, &mut claiming).await {
             return claimed;
         }
@@ -356,9 +377,12 @@ impl ClusterQueues {
     }
 
     /// Checks the delivery log of a queue, and fences its previous owner.
-    async fn claim(&self, name: &QueueName) -> Result<Opened, Error> {
+    async fn claim(
+        &self,
+        name: &QueueName,
+        storage: Arc<dyn OwnerStorage>,
+    ) -> Result<Opened, Error> {
         let this = &*self.0;
-        let storage = Arc::new(self.storage(name));
         let stored = storage.check_log(&self.cluster()).await?;
         // Otherwise a node that is cut off would take the queue back again and again. It follows the
         // check, because a recovery sets the start before it creates the log.

@@ -25,6 +25,7 @@ use sluice_raft::{Node, RegistryHandle, Session};
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
+use sluice_wire::admin::ResetResult;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::holders::Holders;
@@ -37,16 +38,6 @@ use crate::{NodeIdentity, ownership};
 const ROUND_DELAY: Duration = Duration::from_millis(250);
 /// Each attempt can make a session deliver records again, so their number is limited.
 const MAX_FAILED_ROUNDS: usize = 3;
-
-/// The result of a reset in one partition.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ResetResult {
-    Reset,
-    /// The group was not at the expected offset.
-    Outdated,
-    NotReset,
-    Unknown,
-}
 
 /// Where the group was in each partition, and the result there.
 pub type ResetResults = PartitionMap<(Offset, ResetResult)>;

@@ -1,4 +1,4 @@
-//! Finds the schema id of a key or value, and parses the names of schemas.
+//! Finds the schema id of a key or value.
 //!
 //! | writer | place | bytes |
 //! |---|---|---|
@@ -9,110 +9,23 @@
 //!
 //! What selects a Protobuf message type follows the id, in Confluent's header too.
 
-use std::fmt;
-use std::str::FromStr;
-
-use serde::{Deserialize, Serialize};
 use sluice_types::RecordHeaders;
+pub use sluice_types::{InvalidSchemaRef, SchemaId, SchemaRef};
 use uuid::Uuid;
 
 use super::Reason;
 
-/// The maximum number of characters in a subject.
-const MAX_SUBJECT: usize = 512;
-
-/// The id of a schema in the schema registry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum SchemaId {
-    /// The id in Confluent's API, which is Apicurio's content id.
-    Number(u32),
-    Guid(Uuid),
-    /// Apicurio's id of one version of a subject.
-    Global(u32),
-}
-
-impl SchemaId {
-    /// Makes a schema id from a number. Registries have no ids above 2,147,483,647.
-    pub fn new(number: u32) -> Option<Self> {
-        let is_valid = i32::try_from(number).is_ok();
-        is_valid.then_some(Self::Number(number))
-    }
-
-    /// Returns the number of an id that registries assign in ascending order.
-    pub(crate) fn number(self) -> Option<u32> {
-        match self {
-            Self::Number(number) | Self::Global(number) => Some(number),
-            Self::Guid(_) => None,
-        }
-    }
-
-    /// Removes the id from the start of the bytes.
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        let (id, length) = match **bytes {
-            // No registry assigns the id 0.
-            [0, 0, 0, 0, 0, a, b, c, d, ..] => (Self::Global(u32::from_be_bytes([a, b, c, d])), 9),
-            [0, a, b, c, d, ..] => (Self::new(u32::from_be_bytes([a, b, c, d]))?, 5),
-            [1, ref rest @ ..] => (Self::Guid(Uuid::from_bytes(*rest.first_chunk()?)), 17),
-            _ => return None,
-        };
-        *bytes = &bytes[length..];
-        Some(id)
-    }
-}
-
-impl fmt::Display for SchemaId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => number.fmt(f),
-            Self::Guid(guid) => guid.fmt(f),
-            Self::Global(number) => write!(f, "{number} (global id)"),
-        }
-    }
-}
-
-/// A schema in a client's request: by its id, or as the latest version of a subject.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum SchemaRef {
-    /// The latest version of a subject.
-    Latest(String),
-    Id(SchemaId),
-}
-
-/// The error for a text that does not name a schema. The message is written after the text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "must be a number up to 2147483647, or a subject of 1 to {MAX_SUBJECT} characters without control characters"
-)]
-pub struct InvalidSchemaRef;
-
-impl FromStr for SchemaRef {
-    type Err = InvalidSchemaRef;
-
-    /// Parses a number or a GUID with hyphens as an id, and everything else as a subject.
-    fn from_str(text: &str) -> Result<Self, InvalidSchemaRef> {
-        if text.bytes().all(|byte| byte.is_ascii_digit()) {
-            let id = text.parse().ok().and_then(SchemaId::new);
-            return id.map(Self::Id).ok_or(InvalidSchemaRef);
-        }
-        if let Ok(guid) = text.parse::<uuid::fmt::Hyphenated>() {
-            return Ok(Self::Id(SchemaId::Guid(guid.into_uuid())));
-        }
-        // In a path, these two would mean parent directories.
-        let is_legal = !text.chars().any(char::is_control) && !matches!(text, "." | "..");
-        if !is_legal || text.chars().count() > MAX_SUBJECT {
-            return Err(InvalidSchemaRef);
-        }
-        Ok(Self::Latest(text.to_owned()))
-    }
-}
-
-impl fmt::Display for SchemaRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Latest(subject) => f.write_str(subject),
-            Self::Id(id) => id.fmt(f),
-        }
-    }
+/// Removes the id from the start of the bytes.
+fn read_id(bytes: &mut &[u8]) -> Option<SchemaId> {
+    let (id, length) = match **bytes {
+        // No registry assigns the id 0.
+        [0, 0, 0, 0, 0, a, b, c, d, ..] => (SchemaId::Global(u32::from_be_bytes([a, b, c, d])), 9),
+        [0, a, b, c, d, ..] => (SchemaId::new(u32::from_be_bytes([a, b, c, d]))?, 5),
+        [1, ref rest @ ..] => (SchemaId::Guid(Uuid::from_bytes(*rest.first_chunk()?)), 17),
+        _ => return None,
+    };
+    *bytes = &bytes[length..];
+    Some(id)
 }
 
 /// Returns the prefix of data that is written with this schema.
@@ -154,7 +67,7 @@ impl Part {
         let ids = headers.iter().filter_map(|header| {
             let mut value = header.value?;
             if header.name == self.confluent_header {
-                return Some(SchemaId::read(&mut value).map(|id| (id, value)));
+                return Some(read_id(&mut value).map(|id| (id, value)));
             }
             let id = match header.name.strip_prefix(self.apicurio_headers)? {
                 b"contentId" => long(value).and_then(SchemaId::new),
@@ -185,7 +98,7 @@ impl<'a> Framed<'a> {
         mut data: &'a [u8],
         headers: &'a RecordHeaders,
     ) -> Result<Option<Self>, Reason> {
-        let in_prefix = || Some((SchemaId::read(&mut data)?, &[][..]));
+        let in_prefix = || Some((read_id(&mut data)?, &[][..]));
         let found = part.header_id(headers)?.or_else(in_prefix);
         Ok(found.map(|(id, in_header)| Self {
             id,

@@ -1,6 +1,7 @@
 //! Defines what is sent to the schema registry, and what it responds.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+pub use sluice_types::SchemaReference;
 use uuid::Uuid;
 
 use crate::schema::{SchemaId, SchemaType};
@@ -18,15 +19,6 @@ pub enum SchemaQuery {
 pub struct SchemaDefinition {
     pub text: String,
     pub references: Vec<SchemaReference>,
-}
-
-/// A schema that another one imports.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SchemaReference {
-    /// The name in the importing schema: that of a type, a file or a `$ref`.
-    pub name: String,
-    pub subject: String,
-    pub version: u32,
 }
 
 /// The response of the schema registry. Which members it has depends on the request and on

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use actix_web::http::header::HeaderMap;
 use ring::digest::{SHA256, digest};
+use sluice_wire::admin::TOKEN_HEADER;
 use tempfile::NamedTempFile;
 use uuid::Uuid;
 
@@ -16,9 +17,6 @@ use uuid::Uuid;
 pub struct AdminToken(String);
 
 impl AdminToken {
-    /// The request header that carries the token.
-    pub const HEADER: &str = "sluice-admin-token";
-
     pub(crate) fn random() -> Self {
         Self(Uuid::new_v4().simple().to_string())
     }
@@ -36,7 +34,7 @@ impl AdminToken {
 
     pub(crate) fn is_in(&self, headers: &HeaderMap) -> bool {
         // The time for comparing digests tells nothing about the token.
-        headers.get(Self::HEADER).is_some_and(|sent| {
+        headers.get(TOKEN_HEADER).is_some_and(|sent| {
             digest(&SHA256, sent.as_bytes()).as_ref() == digest(&SHA256, self.0.as_bytes()).as_ref()
         })
     }

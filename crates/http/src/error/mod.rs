@@ -3,15 +3,13 @@
 //! Every error has one [`Code`]. The code determines the status, the title, and when a retry makes
 //! sense.
 
-mod code;
 mod problem;
 mod record;
 #[cfg(test)]
 mod tests;
 
-pub use code::{Code, ErrorInfo, Origin};
-pub use problem::{Problem, invalid_field, invalid_fields};
+pub use problem::{Problem, http_status, invalid_field, invalid_fields};
 pub use problem::{kafka_timeout, node_excluded, schema_registry_not_configured, shutting_down};
-pub use record::{all_records_failed, record_problem};
-pub use sluice_cluster::operations::Applied;
+pub use record::{all_records_failed, produced_record, record_problem};
 pub use sluice_wire::errors::FieldError;
+pub use sluice_wire::problem::{Applied, Code, Origin};

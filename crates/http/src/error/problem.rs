@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use actix_web::http::StatusCode;
 use serde_json::{Map, Value, json};
 use sluice_access_rules::AccessDenied;
 use sluice_actors::SessionError;
@@ -12,7 +13,7 @@ use sluice_raft::agent::NodeChangeError;
 use sluice_types::{Limit, Partitions, Right};
 use sluice_wire::errors::FieldError;
 
-use super::code::Code;
+use super::Code;
 
 /// An error response of the API, as in RFC 9457.
 #[derive(Clone, Debug, PartialEq)]
@@ -82,7 +83,7 @@ impl Problem {
         let mut body = json!({
             "type": format!("urn:sluice:error:{}", info.code),
             "title": info.title,
-            "status": info.status.as_u16(),
+            "status": info.status,
             "detail": self.detail,
             "code": info.code,
         });
@@ -670,4 +671,8 @@ fn explain_group_ahead(partitions: &[sluice_queues::GroupAhead]) -> String {
     format!(
         "The group cannot be handed over, because another client has committed past messages that are unfinished or dead in the queue. Cancel and discard the range of offsets that a consumer has processed, which normally begins at the queue's previous commit, and let the workers finish the rest. If only a tool has moved an offset, move it back to the first message. The first in each partition: {firsts}."
     )
+}
+
+pub fn http_status(code: Code) -> StatusCode {
+    StatusCode::from_u16(code.info().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }

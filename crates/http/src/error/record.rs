@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use sluice_formats::MissingSchema;
-use sluice_kafka::RecordError;
+use sluice_kafka::{RecordError, RecordOutcome};
 use sluice_types::{Limit, TopicName};
+use sluice_wire::produce::{ApiRecordError, ProducedRecord};
 
 use super::problem::to_sentence;
 use super::{Code, Problem};
@@ -119,6 +120,32 @@ pub fn all_records_failed(errors: &[&RecordError], topic: &TopicName) -> Problem
         };
     }
     problem
+}
+
+/// Returns the entry of a record in the response to a write.
+pub fn produced_record(outcome: &RecordOutcome, topic: &TopicName) -> ProducedRecord {
+    match outcome {
+        Ok(written) => ProducedRecord {
+            partition: Some(written.partition.get()),
+            offset: Some(written.offset),
+            timestamp: Some(written.timestamp.map(|time| time.as_millis())),
+            error: None,
+        },
+        Err(error) => {
+            let mut problem = record_problem(error, topic);
+            let limit_name = problem.extensions.remove("limit_name");
+            let code = problem.code.info().code.to_owned();
+            let detail = problem.detail.into_owned();
+            ProducedRecord {
+                error: Some(ApiRecordError {
+                    code,
+                    detail,
+                    limit_name,
+                }),
+                ..ProducedRecord::default()
+            }
+        }
+    }
 }
 
 #[cfg(test)]

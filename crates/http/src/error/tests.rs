@@ -7,10 +7,9 @@ use expect_test::expect_file;
 use serde_json::json;
 use sluice_kafka::{Error, RecordError};
 use sluice_types::{Limit, Partitions};
+use sluice_wire::problem::{Entry, SECTIONS};
 
-use super::code::SECTIONS;
 use super::*;
-use crate::api_types::ProducedRecord;
 
 #[test]
 fn every_code_is_listed_once_and_has_an_error_status() {
@@ -18,8 +17,8 @@ fn every_code_is_listed_once_and_has_an_error_status() {
     assert_eq!(codes.len(), Code::ALL.len());
     for code in Code::ALL {
         let info = code.info();
-        assert!(info.status.is_client_error() || info.status.is_server_error());
-        let has_retry_after = matches!(info.status.as_u16(), 429 | 503);
+        assert!((400..600).contains(&info.status));
+        let has_retry_after = matches!(info.status, 429 | 503);
         assert_eq!(info.retry_after.is_some(), has_retry_after, "{}", info.code);
         // Whoever sees `Retry-After` repeats the request.
         let is_safe = code.applied().is_temporary_refusal();
@@ -67,18 +66,15 @@ fn a_limit_has_the_status_429_and_its_own_name() {
 
 #[test]
 fn the_error_of_a_record_names_the_limit() {
-    let record = ProducedRecord::new(&Err(RecordError::BufferFull), &"orders".parse().unwrap());
+    let record = produced_record(&Err(RecordError::BufferFull), &"orders".parse().unwrap());
     let error = &json!(record)["error"];
     assert_eq!(error["code"], "overloaded");
     assert_eq!(error["limit_name"], "limits.produce_buffer_bytes");
 }
 
-/// A code with its texts for cause, retry and action.
-pub(super) type Entry = (Code, [&'static str; 3]);
-
 fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
     let name = code.info().code;
-    let status = code.info().status.as_u16();
+    let status = code.info().status;
     write!(page, "\n### `{name}`\n\n**{status}.** {cause} {action}").unwrap();
     if retry.is_empty() {
         let may_be_applied = matches!(code.applied(), Applied::Unknown | Applied::Failed);
@@ -99,7 +95,7 @@ fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
 #[test]
 fn the_docs_page_is_up_to_date() {
     const MARK: &str =
-        "<!-- `make reference` generates the rest from crates/http/src/error/code.rs. -->\n";
+        "<!-- `make reference` generates the rest from crates/wire/src/problem/code.rs. -->\n";
     let current = include_str!("../../../../docs/reference/errors.md");
     let mut page = format!("{}{MARK}", current.split_once(MARK).unwrap().0);
     for (heading, codes) in SECTIONS {

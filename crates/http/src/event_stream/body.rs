@@ -17,11 +17,12 @@ use sluice_access_rules::Caller;
 use sluice_admission::audit::{Counts, Operation};
 use sluice_admission::usage::RecordCounts;
 use sluice_runtime::{Count, Reservation};
+use sluice_wire::admin::ListedStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;
 
 use super::events::{Events, Framing};
-use super::list::{Entry, ListedStream};
+use super::list::Entry;
 use crate::connection::SendState;
 use crate::error::{Code, Problem};
 use crate::service::log_problem;

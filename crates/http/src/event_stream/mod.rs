@@ -29,10 +29,10 @@ use tokio::time::{sleep, timeout_at};
 pub(crate) use body::EventBody;
 use body::OpenStream;
 pub use events::{Events, Framing};
-pub use list::ListedStream;
 use list::StreamList;
+use sluice_wire::admin::ListedStream;
 
-use crate::error::{Code, Problem, node_excluded, shutting_down};
+use crate::error::{Code, Problem, http_status, node_excluded, shutting_down};
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
 use crate::request::query::take_parameter;
@@ -196,7 +196,7 @@ impl StreamStart {
     /// Returns a stream that has only this error, if it is worth a retry.
     pub(crate) fn retry_reply(self, problem: &Problem) -> Option<Reply> {
         let Self(mut events, framing) = self;
-        let status = problem.code.info().status;
+        let status = http_status(problem.code);
         let is_temporary = status.is_server_error() && status != 501
             || status == 429 && problem.code != Code::TooManyStreams;
         (is_temporary && framing == Framing::Sse).then(|| {
@@ -242,7 +242,7 @@ where
             () = excluded, if reads_topics => node_excluded(),
         }
     };
-    let listed = ListedStream::new(&request, &input.required_rights().read);
+    let listed = list::describe_stream(&request, &input.required_rights().read);
     let caller = request.caller().clone();
     let opening = pin!(open(request, input));
     let source = timeout_at(deadline, opening).await.map_err(|_| timeout)??;

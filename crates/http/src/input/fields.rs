@@ -26,9 +26,9 @@ use deserr::Deserr;
 use serde_json::{Map, Value, json};
 use sluice_types::Filter;
 use sluice_wire::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
+use sluice_wire::filter::{FILTER_NAMES, add_parameter, check_size};
 use utoipa::ToSchema;
 
-use super::filter::{FILTER_NAMES, add_parameter, check_size};
 use crate::error::{FieldError, Problem};
 use crate::openapi::Schemas;
 

@@ -5,7 +5,8 @@
 pub mod body;
 pub(crate) mod decompress;
 mod fields;
-mod filter;
+#[cfg(test)]
+mod filter_tests;
 pub mod json;
 pub mod record_stream;
 #[cfg(any(test, feature = "test-util"))]
@@ -14,5 +15,18 @@ pub mod test_inputs;
 
 pub(crate) use fields::declared_fields;
 pub use fields::{Fields, RequestType};
-pub use filter::{ApiFilter, FilterParameters};
 pub use sluice_wire::errors::{FieldErrors, must_be};
+
+use sluice_types::TopicName;
+
+use crate::error::Problem;
+
+/// Parses the name of a topic in a path.
+///
+/// # Errors
+/// 404 if the name is not valid, because no topic can have it.
+pub fn parse_path_topic(name: &str) -> Result<TopicName, Problem> {
+    let not_found = || Problem::from(sluice_kafka::Error::TopicNotFound(Vec::new()));
+    name.parse()
+        .map_err(|_| not_found().with("topics", vec![name]))
+}

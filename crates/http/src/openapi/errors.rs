@@ -1,17 +1,14 @@
 //! Describes the errors of a route: a response for each status, with an example for each code.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::json;
 use sluice_types::Limit;
-use utoipa::ToSchema;
 use utoipa::openapi::example::ExampleBuilder;
-use utoipa::openapi::{ContentBuilder, Ref, RefOr, Response, ResponseBuilder, Schema, Type};
+use utoipa::openapi::{ContentBuilder, Ref, Response, ResponseBuilder, Type};
 
-use super::{request_id_header, response_header, schema_from_json};
+use super::{request_id_header, response_header};
 use crate::api_definition::Dialect;
-use crate::api_types::ProducedRecord;
 use crate::error::{Code, Problem};
 use crate::route::{Route, RouteAccess};
 
@@ -55,7 +52,7 @@ pub(super) fn error_responses(
         .chain(access_errors)
         .chain(route.errors.iter().copied().flatten())
     {
-        let status = code.info().status.as_u16();
+        let status = code.info().status;
         by_status.entry(status).or_default().push(*code);
     }
     let by_status = by_status.into_iter();
@@ -118,82 +115,4 @@ fn example_problem(code: Code) -> Problem {
             .with("missing", json!([{"read": "orders"}])),
         _ => problem,
     }
-}
-
-/// An error. Some codes have additional members.
-#[allow(
-    dead_code,
-    reason = "errors are written from a map, because their members depend on the code"
-)]
-#[derive(ToSchema)]
-#[schema(as = Problem)]
-pub(crate) struct ApiProblem {
-    /// `urn:sluice:error:` and the code.
-    r#type: String,
-    /// A short title, the same for every error with this code.
-    title: String,
-    /// The HTTP status.
-    status: u16,
-    /// A text for people: what is wrong, and what to do. It can change at any time.
-    detail: String,
-    code: Code,
-    #[schema(required = false)]
-    limit_name: ApiLimit,
-    /// The value of the limit that the request has reached or exceeds, for some codes.
-    #[schema(required = false)]
-    limit: u64,
-    /// With `invalid_field`: all errors in the fields of the request, up to a hundred.
-    #[schema(required = false)]
-    errors: Vec<ApiFieldError>,
-    /// If a produce request has written no record: the result of each record.
-    #[schema(required = false)]
-    offsets: Vec<ProducedRecord>,
-}
-
-impl utoipa::PartialSchema for Code {
-    fn schema() -> RefOr<Schema> {
-        schema_from_json(json!({
-            "type": "string",
-            "description": "An error code. It never changes its meaning. A later version can add codes.",
-            "enum": Self::ALL.map(|code| code.info().code).as_slice(),
-        }))
-    }
-}
-
-impl ToSchema for Code {
-    fn name() -> Cow<'static, str> {
-        "ErrorCode".into()
-    }
-}
-
-pub(crate) enum ApiLimit {}
-
-impl utoipa::PartialSchema for ApiLimit {
-    fn schema() -> RefOr<Schema> {
-        schema_from_json(json!({
-            "type": "string",
-            "description": "With the status 429 and the code `overloaded` of a record: the limit that is reached. A later version can add limits.",
-            "enum": Vec::from_iter(Limit::ALL.iter().map(|limit| limit.name())),
-        }))
-    }
-}
-
-impl ToSchema for ApiLimit {
-    fn name() -> Cow<'static, str> {
-        "Limit".into()
-    }
-}
-
-/// An invalid field of a request.
-#[allow(
-    dead_code,
-    reason = "errors are written from a map, because their members depend on the code"
-)]
-#[derive(ToSchema)]
-#[schema(as = FieldError)]
-struct ApiFieldError {
-    /// The field, as a path within the body, or the name of a parameter or header.
-    field: String,
-    /// What is wrong with the field.
-    message: String,
 }

@@ -8,6 +8,7 @@ mod schemas;
 
 use serde_json::{Value, json};
 use sluice_wire::fields::ApiTopicName;
+use sluice_wire::problem::ApiProblem;
 use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
@@ -17,8 +18,6 @@ use utoipa::openapi::{
     Type,
 };
 
-pub(crate) use errors::ApiLimit;
-use errors::ApiProblem;
 pub use schemas::{Schemas, field_among, fields_absent, fields_present};
 pub use sluice_wire::schema::{INLINE, schema_from_json};
 

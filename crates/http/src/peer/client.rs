@@ -18,7 +18,7 @@ use sluice_cluster::ownership::Owner;
 use sluice_config::ClusterSettings;
 use sluice_raft::Node;
 use sluice_runtime::{HeldBytes, ResponseBudget};
-use sluice_transport::{CallError, Client, DeliveryAck, Failure, Lane, Response};
+use sluice_transport::{CallError, Client, Connector, DeliveryAck, Failure, Lane, Response};
 use sluice_types::NodeId;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -27,7 +27,6 @@ use super::heads::{CallHead, ResponseHead, ServedHead, encode};
 use super::resolver::own_report;
 use super::{ForwardMetrics, PeerResolver, credentials, peer_error};
 use crate::error::Problem;
-use crate::tls::PeerConnector;
 
 /// How long a response waits at its owner if this node has no memory for it.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,12 +64,13 @@ impl PeerClient {
     /// within a tokio runtime that outlives the HTTP server.
     pub fn new(
         cluster: &ClusterSettings,
-        connector: PeerConnector,
+        connector: impl Connector,
+        resolver: PeerResolver,
         response_budget: ResponseBudget,
         metrics: ForwardMetrics,
     ) -> Self {
         Self {
-            resolver: connector.resolver.clone(),
+            resolver,
             client: Client::new(credentials(cluster), connector, Handle::current()),
             reported_ip: own_report(cluster),
             response_budget,

@@ -26,7 +26,7 @@ pub use client::PeerClient;
 pub(crate) use kinds::OpenCalls;
 pub use metrics::ForwardMetrics;
 pub use raft::RaftTransport;
-pub(crate) use resolver::PeerResolver;
+pub use resolver::PeerResolver;
 pub use routes::{IncomingCall, PeerRoute, Returned};
 pub use server::{PeerConnection, PeerService};
 

@@ -46,7 +46,7 @@ impl Report {
 /// A resolver for the host names of nodes, which uses their reports, and otherwise DNS. Clones
 /// share the reports.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerResolver(Arc<Mutex<HashMap<String, Report>>>);
+pub struct PeerResolver(Arc<Mutex<HashMap<String, Report>>>);
 
 impl PeerResolver {
     /// Notes the report of a node about itself. The node must be authenticated.

@@ -63,7 +63,7 @@ impl CallResponse {
         problem.is_logged = true;
         let info = problem.code.info();
         trace.set_text("error.type", info.code);
-        if info.status.is_server_error() {
+        if info.status >= 500 {
             trace.fail();
         }
         let returned = Returned::new::<()>(Err(problem.into()));
@@ -134,6 +134,23 @@ impl PeerService {
             usage,
             certificate,
         } = connection;
+        let retire = async {
+            tokio::select! {
+                () = stopping => {}
+                () = self.wait_until_outdated(certificate) => {}
+            }
+        };
+        Rc::clone(&self).serve_stream(accepted, usage, retire).await;
+    }
+
+    /// Like [`serve`](Self::serve), for any stream that the node's `peer_server` has accepted.
+    /// `usage` has the permits for its calls.
+    pub async fn serve_stream(
+        self: Rc<Self>,
+        accepted: AcceptedConnection<impl sluice_transport::Stream>,
+        usage: Option<ConnectionUse>,
+        retire: impl Future<Output = ()>,
+    ) {
         let lane = accepted.lane();
         let on_call = |request, responder| {
             match lane {
@@ -144,12 +161,6 @@ impl PeerService {
                     spawn_local(Box::pin(serving))
                 }
             };
-        };
-        let retire = async {
-            tokio::select! {
-                () = stopping => {}
-                () = self.wait_until_outdated(certificate) => {}
-            }
         };
         accepted.serve(on_call, retire).await;
     }

@@ -8,7 +8,7 @@ use actix_web::http::header::{HeaderMap, USER_AGENT};
 use serde_json::Value;
 
 use crate::api_definition::Dialect;
-use crate::error::Problem;
+use crate::error::{Problem, http_status};
 
 /// Sluice's errors, with 503 in place of 408 and 429. Other clients do not get this, because gateways
 /// take a node out of service for 503.
@@ -24,7 +24,7 @@ pub(crate) fn is_sender(headers: &HeaderMap) -> bool {
 }
 
 fn status(problem: &Problem) -> StatusCode {
-    match problem.code.info().status {
+    match http_status(problem.code) {
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
             StatusCode::SERVICE_UNAVAILABLE
         }

@@ -23,11 +23,10 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use crate::api_definition::Dialect;
-use crate::api_types::parse_path_topic;
 use crate::error::{Code, Problem, invalid_field};
 use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use crate::input::decompress::BodyCodec;
-use crate::input::{FieldErrors, Fields, json};
+use crate::input::{FieldErrors, Fields, json, parse_path_topic};
 use crate::overload::Gate;
 use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;

@@ -20,7 +20,7 @@ use sluice_runtime::telemetry::RecentLines;
 use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
 use tokio::time::Instant;
 
-use crate::error::Code;
+use crate::error::{Code, http_status};
 use crate::reply::Reply;
 use crate::request::client_address::TrustedProxies;
 use crate::request::context::RequestContext;
@@ -243,7 +243,7 @@ impl<'a> RequestRecord<'a> {
         self.response = Some(ResponseSummary {
             // A stream can have an error, although its status is 200.
             status: match reply.code {
-                Some(code) if reply.status().is_success() => code.info().status,
+                Some(code) if reply.status().is_success() => http_status(code),
                 _ => reply.status(),
             },
             code: reply.code,
@@ -397,7 +397,7 @@ impl<'a> RequestRecord<'a> {
 
 fn refusal(code: Code) -> Refusal {
     let is_limit_of_role = matches!(code, Code::RateLimited | Code::SessionLimitReached);
-    match code.info().status {
+    match http_status(code) {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Refusal::Denied,
         StatusCode::TOO_MANY_REQUESTS if is_limit_of_role => Refusal::Throttled,
         StatusCode::TOO_MANY_REQUESTS => Refusal::Busy,

@@ -11,6 +11,7 @@ use sluice_admission::audit::AuditedAction;
 pub use sluice_cluster::operations::Effect;
 pub use sluice_monitor::Activity;
 use sluice_types::AdminRight;
+pub use sluice_types::PortKind;
 use utoipa::openapi::path::Operation;
 
 use crate::error::{Code, Problem};
@@ -18,12 +19,6 @@ use crate::openapi::Schemas;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
 use crate::state::AppState;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortKind {
-    Client,
-    Admin,
-}
 
 /// The way by which a request has reached the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

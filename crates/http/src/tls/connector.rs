@@ -25,7 +25,7 @@ use crate::peer::{PeerResolver, socket};
 pub struct PeerConnector {
     /// `None` without TLS.
     config: Option<Arc<ClientConfig>>,
-    pub(crate) resolver: PeerResolver,
+    pub resolver: PeerResolver,
 }
 
 impl PeerConnector {

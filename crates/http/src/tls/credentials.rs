@@ -114,7 +114,7 @@ impl FileContents {
 
 const CERTIFICATE: &str = "certificate";
 
-pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| TlsError::Unreadable {
         path: path.to_owned(),
         reason: error.to_string(),
@@ -122,23 +122,20 @@ pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 /// Returns at least one certificate.
-pub(super) fn certificates(
-    path: &Path,
-    pem: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = parsed.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| wrong_content(path, CERTIFICATE))
 }
 
-pub(super) fn wrong_content(path: &Path, expected: &'static str) -> TlsError {
+fn wrong_content(path: &Path, expected: &'static str) -> TlsError {
     TlsError::WrongContent {
         path: path.to_owned(),
         expected,
     }
 }
 
-pub(super) fn unsupported(path: &Path, error: &rustls::Error) -> TlsError {
+fn unsupported(path: &Path, error: &rustls::Error) -> TlsError {
     TlsError::Unsupported {
         path: path.to_owned(),
         reason: error.to_string(),

@@ -14,7 +14,6 @@ mod client_certificate;
 mod connector;
 mod credentials;
 mod metrics;
-mod pinned;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_certificates;
@@ -31,7 +30,6 @@ pub use client_certificate::ClientCertificate;
 pub use connector::PeerConnector;
 pub use credentials::TlsError;
 pub use metrics::TlsMetrics;
-pub use pinned::{ClientFiles, pinned_client_config};
 
 /// The TLS setup with which the ports of a node accept connections, and with which the node
 /// connects to others.

@@ -10,7 +10,6 @@ use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::metadata::Metadata;
 use sluice_runtime::{Capacity, Deadline, Headroom};
 use sluice_types::{TopicId, TopicName};
 use tokio::time::Instant;
@@ -25,13 +24,14 @@ use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::topic_ids::topic_ids;
 use super::{ClosedOnDrop, Closer, ffi, known_brokers};
-use crate::admin::{PartitionMetadata, TopicSettings};
+use crate::admin::{BrokerMetadata, PartitionMetadata, TopicSettings};
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
 const CALLBACK_TIME: Duration = Duration::from_millis(1);
 
-/// The topic that a check asks for. It need not exist.
+/// The topic of a request that only needs the brokers: librdkafka cannot ask for none. It need not
+/// exist.
 const CHECKED_TOPIC: &str = "__consumer_offsets";
 /// A check can take a thread for each.
 const MAX_CHECKED_BROKERS: usize = 8;
@@ -251,12 +251,9 @@ impl KafkaCluster {
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
     pub fn list_topics(&self, deadline: Deadline) -> Result<BTreeMap<TopicName, i32>, Error> {
-        let metadata = self.fetch_metadata(None, deadline)?;
-        let topics = metadata.topics().iter().filter_map(|topic| {
-            let count = topic.partitions().len();
-            let name = topic.name().parse().ok().filter(|_| count > 0)?;
-            Some((name, count_as_i32(count)))
-        });
+        let topics = self.all_metadata(deadline)?.topics.into_iter();
+        let topics = topics.filter(|topic| !topic.partitions.is_empty());
+        let topics = topics.map(|topic| (topic.name, count_as_i32(topic.partitions.len())));
         Ok(topics.collect())
     }
 
@@ -285,33 +282,28 @@ impl KafkaCluster {
         deadline: Deadline,
     ) -> Result<ffi::TopicsMetadata, Error> {
         let request = |wait| ffi::topics_metadata(self.native(), topics, wait);
-        let metadata = self.ask_any_broker(deadline, request)?;
-        let brokers = metadata.brokers.iter();
-        let addresses = brokers.map(|it| known_brokers::join_address(&it.host, it.port));
-        self.note_brokers(addresses.collect());
-        Ok(metadata)
+        self.ask_any_broker(deadline, request)
     }
 
-    /// Fetches the metadata of one internal topic, or of all topics. librdkafka keeps a topic that is
-    /// named here until the client is closed, so all others need
-    /// [`topics_metadata`](Self::topics_metadata).
-    pub(crate) fn fetch_metadata(
-        &self,
-        topic: Option<&'static str>,
-        deadline: Deadline,
-    ) -> Result<Metadata, Error> {
-        let request = |wait| self.client.fetch_metadata(topic, wait);
-        let metadata = self.ask_any_broker(deadline, request)?;
-        self.note_brokers(addresses_in(&metadata));
-        Ok(metadata)
+    /// Fetches the metadata of all topics that Kafka shows.
+    pub(crate) fn all_metadata(&self, deadline: Deadline) -> Result<ffi::TopicsMetadata, Error> {
+        self.ask_any_broker(deadline, |wait| ffi::all_metadata(self.native(), wait))
     }
 
-    /// Repeats a request until a broker responds. `request` gets the time for one attempt.
-    fn ask_any_broker<T>(
+    /// Fetches the list of brokers.
+    pub(crate) fn brokers(&self, deadline: Deadline) -> Result<Vec<BrokerMetadata>, Error> {
+        let topic = CHECKED_TOPIC.parse().expect("a valid name");
+        let metadata = self.topics_metadata(&BTreeSet::from([&topic]), deadline)?;
+        Ok(metadata.brokers)
+    }
+
+    /// Repeats a request for metadata until a broker responds. `request` gets the time for one
+    /// attempt.
+    fn ask_any_broker(
         &self,
         deadline: Deadline,
-        request: impl Fn(Duration) -> Result<T, KafkaError>,
-    ) -> Result<T, Error> {
+        request: impl Fn(Duration) -> Result<ffi::TopicsMetadata, KafkaError>,
+    ) -> Result<ffi::TopicsMetadata, Error> {
         loop {
             self.run_callbacks();
             let asked_at = Instant::now();
@@ -320,9 +312,13 @@ impl KafkaCluster {
                 return Err(no_response_error());
             }
             match request(try_timeout(deadline)) {
-                Ok(response) => {
+                Ok(metadata) => {
                     self.note_response(asked_at);
-                    return Ok(response);
+                    let brokers = metadata.brokers.iter();
+                    let addresses =
+                        brokers.map(|it| known_brokers::join_address(&it.host, it.port));
+                    self.note_brokers(addresses.collect());
+                    return Ok(metadata);
                 }
                 Err(error) => {
                     self.check_login()?;
@@ -350,7 +346,8 @@ impl KafkaCluster {
                 let brokers = brokers.map(|it| (it.id(), known_brokers::address(it)));
                 *self.checked_brokers.lock() = brokers.collect();
                 self.note_response(asked_at);
-                self.note_brokers(addresses_in(&metadata));
+                let addresses = metadata.brokers().iter().map(known_brokers::address);
+                self.note_brokers(addresses.collect());
                 Ok(())
             }
             Err(error) => {
@@ -432,10 +429,6 @@ impl KafkaCluster {
     pub(super) fn run_callbacks(&self) {
         while self.client.poll(CALLBACK_TIME).is_some() {}
     }
-}
-
-fn addresses_in(metadata: &Metadata) -> Vec<String> {
-    Vec::from_iter(metadata.brokers().iter().map(known_brokers::address))
 }
 
 fn count_as_i32(partitions: usize) -> i32 {

@@ -48,9 +48,11 @@ pub(super) struct ProducerSlot {
     producer: RwLock<Option<Arc<KafkaProducer>>>,
     /// Held while the producer is being created.
     pub(super) creation_lock: tokio::sync::Mutex<()>,
-    /// Each retired producer holds a receiver until its queue is empty.
+    /// Each retired producer holds a receiver until its queue is empty. That can be after it was
+    /// dropped, so `in_use` does not show it.
     retired: watch::Sender<()>,
-    /// The present producer, and the retired ones for whose records a request still waits.
+    /// The present producer, and the retired ones for whose records a request still waits. They get
+    /// each new password.
     in_use: Mutex<Vec<Weak<KafkaProducer>>>,
 }
 

@@ -4,46 +4,18 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use sluice_formats::{
     CachedSchemaRegistry, MissingSchema, SchemaChoice, SchemaMismatch, SerializeError, Serializer,
     needs_schema,
 };
 use sluice_runtime::Deadline;
 use sluice_runtime::telemetry::traces::TraceSpan;
+pub use sluice_types::Compression;
 use sluice_types::{Format, Offset, Partition, PrincipalName, RecordHeaders, Timestamp, TopicName};
 
 /// The memory that librdkafka needs for a record in addition to its bytes, rounded up.
 const RECORD_OVERHEAD: u64 = 600;
 const HEADER_OVERHEAD: u64 = 100;
-
-/// The compression codec for record batches.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Compression {
-    #[default]
-    None,
-    Gzip,
-    Snappy,
-    /// LZ4.
-    Lz4,
-    Zstd,
-}
-
-impl Compression {
-    /// All compression codecs for record batches.
-    pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
-
-    /// Returns the name of the codec, which is the same in Kafka.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Gzip => "gzip",
-            Self::Snappy => "snappy",
-            Self::Lz4 => "lz4",
-            Self::Zstd => "zstd",
-        }
-    }
-}
 
 /// A record to write to Kafka. Key and value are still as their client sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Stores whose delivery log a topic is, and the configuration of its queue, as JSON in the topic's
 //! last partition. The registry can be lost, and several clusters can use one Kafka.
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use sluice_types::{Offsets, Partition, QueueSpec, RecordHeaders, TopicPartition}
 
 use super::KafkaStorage;
 use super::log_topic::LogTopic;
-use crate::storage::Storage;
+use crate::storage::{OwnerStorage, Storage};
 use crate::{Error, RecoveryCause};
 
 pub(super) const IDENTITY_PARTITION: i32 = 2;
@@ -95,14 +96,9 @@ pub(super) fn is_other_kafka(one: &str, other: &str) -> bool {
     !one.is_empty() && !other.is_empty() && one != other
 }
 
-impl KafkaStorage {
-    /// Checks that the delivery log exists, belongs to this cluster and can be written. Corrects its
-    /// settings, and returns what it says about the queue. A queue must not be opened before
-    /// this has succeeded.
-    ///
-    /// # Errors
-    /// [`Error::NeedsRecovery`], [`Error::UnusableLog`], and those of Kafka.
-    pub async fn check_log(&self, cluster: &ClusterIdentity) -> Result<StoredQueue, Error> {
+#[async_trait]
+impl OwnerStorage for KafkaStorage {
+    async fn check_log(&self, cluster: &ClusterIdentity) -> Result<StoredQueue, Error> {
         let log = self.require_log().await?;
         let identity = self.read_identity(&log).await?;
         let identity = identity.ok_or(RecoveryCause::MissingLog)?;
@@ -115,34 +111,32 @@ impl KafkaStorage {
         Ok(identity.queue)
     }
 
+    async fn recheck_log(&self) -> Result<(), Error> {
+        self.check_settings(&self.require_log().await?).await
+    }
+
+    async fn store_spec(&self, spec: &QueueSpec) -> Result<(), KafkaError> {
+        self.write_identity(CONFIGURATION_KEY, Some(to_json(spec)))
+            .await
+    }
+
+    async fn store_has_run(&self) -> Result<(), KafkaError> {
+        self.write_identity(HAS_RUN_KEY, Some(to_json(&true))).await
+    }
+}
+
+impl KafkaStorage {
     /// Returns the configuration of a queue that is not in the registry, but has run before in this
     /// cluster. That is so when a node without a volume has restarted.
     ///
     /// # Errors
-    /// As [`check_log`](Self::check_log).
+    /// As [`OwnerStorage::check_log`].
     pub async fn stored_spec(&self, cluster: &ClusterIdentity) -> Result<Option<QueueSpec>, Error> {
         let Some(identity) = self.find_identity().await? else {
             return Ok(None);
         };
         identity.check_for_new_queue(cluster)?;
         Ok(identity.queue.spec)
-    }
-
-    /// Stores the configuration with which the queue runs.
-    ///
-    /// # Errors
-    /// Those of Kafka.
-    pub async fn store_spec(&self, spec: &QueueSpec) -> Result<(), KafkaError> {
-        self.write_identity(CONFIGURATION_KEY, Some(to_json(spec)))
-            .await
-    }
-
-    /// Notes that the log has the queue's progress, so that its loss is not taken for a new queue.
-    ///
-    /// # Errors
-    /// Those of Kafka.
-    pub async fn store_has_run(&self) -> Result<(), KafkaError> {
-        self.write_identity(HAS_RUN_KEY, Some(to_json(&true))).await
     }
 
     pub(super) async fn store_owner(&self, cluster: &ClusterIdentity) -> Result<(), KafkaError> {

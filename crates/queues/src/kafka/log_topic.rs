@@ -147,14 +147,6 @@ impl KafkaStorage {
         Ok(self.store_owner(cluster).await?)
     }
 
-    /// Checks that the topic of a running queue's log still exists, and corrects its settings.
-    ///
-    /// # Errors
-    /// As [`check_log`](Self::check_log).
-    pub async fn recheck_log(&self) -> Result<(), Error> {
-        self.check_settings(&self.require_log().await?).await
-    }
-
     pub(super) async fn require_log(&self) -> Result<LogTopic, Error> {
         let log = self.describe_log().await?;
         Ok(log.ok_or(RecoveryCause::MissingLog)?)

@@ -1,11 +1,10 @@
-//! Runs the real queue against a simulated Kafka, on a paused clock and from a seed.
+//! Runs the real queue against `simulated_kafka.rs`, on a paused clock and from a seed.
 //!
 //! ```text
 //!   random.rs      crashes, stale owners, late writes, wrong clocks and a Kafka that changes, at random
 //!   model.rs       judges what the workers of those runs see
 //!   repairs.rs     random repairs, and a model of what they must report
 //!   consistency.rs checks the indexes and the log of each owner, in all tests
-//!   kafka.rs       the simulated Kafka
 //!   the others     one situation in each test
 //! ```
 //! `SLUICE_SEED=7` repeats a random run, and `SLUICE_SIMULATIONS=10000` tries more of them.
@@ -14,7 +13,6 @@ mod changing_kafka;
 mod consistency;
 mod delays;
 mod fairness;
-mod kafka;
 mod limits;
 mod lookups;
 mod many_partitions;
@@ -42,7 +40,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use self::consistency::{OWNER_HAS_PANICKED, run_checked};
-use self::kafka::{Broker, Connection, DEAD_LETTERS, OwnerClock, TOPIC, partition};
+use crate::simulated_kafka::{
+    self as kafka, Broker, Connection, DEAD_LETTERS, OwnerClock, TOPIC, chance, ms, partition,
+};
 use crate::{
     Action, BulkRequest, Cancelled, DeadLetterAction, Error, Memory, Message, Metrics, Outcome,
     Position, Queue, QueueParts, QueueStatus, Receive, Selector, add_delay_header,
@@ -54,16 +54,8 @@ const TENANT_HEADER: &str = "tenant";
 /// The memory for the records of queues, and for their state, on a node with 512 MiB.
 const SMALL_NODE: u64 = 12 << 20;
 
-fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
-}
-
-fn chance(one_in: u32) -> bool {
-    fastrand::u32(..one_in) == 0
 }
 
 fn run<T>(seed: u64, simulation: impl Future<Output = T>) -> T {

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use strum::{EnumString, IntoStaticStr, VariantArray};
 
 use super::selector::with_selector;
-use super::{After, RecordTime};
+use super::{After, Reason, RecordTime};
 use crate::prelude::*;
 use crate::schema::parse_choice;
 
@@ -215,7 +215,7 @@ pub struct RejectAtRequest {
     /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
     pub timestamp: Option<RecordTime>,
     /// The reason for the dead letter: {min} to {max} characters.
-    pub reason: Option<Text<{ super::MAX_REASON_LENGTH }>>,
+    pub reason: Option<Reason>,
 }
 
 /// What an action on a message has done.

@@ -1,6 +1,7 @@
 //! Defines the requests and responses of `/api/queues/…`. Where the engine of queues has the same view
 //! as the client, it uses these types too.
 
+mod configuration;
 mod dead_letters;
 mod description;
 mod figures;
@@ -9,7 +10,10 @@ mod push;
 mod replay;
 mod selector;
 mod time;
+mod work;
+mod workers;
 
+pub use configuration::*;
 pub use dead_letters::*;
 pub use description::*;
 pub use figures::*;
@@ -18,3 +22,5 @@ pub use push::*;
 pub use replay::*;
 pub use selector::*;
 pub use time::*;
+pub use work::*;
+pub use workers::*;

@@ -426,7 +426,8 @@ async fn connect_as_node(
         &services.tasks,
     );
     let connector = security.unwrap().peers;
-    let state = Arc::new(AppState::new(services, connector.clone(), 10, false).unwrap());
+    let resolver = connector.resolver.clone();
+    let state = Arc::new(AppState::new(services, connector.clone(), resolver, 10, false).unwrap());
     let address = start_port(Some(&files), |listener, _, connections, acceptor| {
         let state = Arc::clone(&state);
         serve_peers(listener, 1, connections, acceptor, move || {

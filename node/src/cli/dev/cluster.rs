@@ -13,6 +13,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::select_all;
+use sluice_cli::exit_status::{EXIT_INTERNAL, EXIT_SUCCESS};
 use sluice_config::Config;
 use sluice_runtime::{http_client_builder, telemetry};
 use tempfile::TempDir;
@@ -23,7 +24,6 @@ use uuid::Uuid;
 use super::welcome::{ListedNode, Welcome};
 use super::{Args, DevBroker, HTTP_BIND_VARIABLE, KAFKA_VARIABLE, demo, print};
 use crate::app::{ADMIN_BIND, HTTP_BIND, ReservedAddress, StartError};
-use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_SUCCESS};
 use crate::cli::signals::StopSignals;
 
 /// How long a node that has ended stays away. In this time, one can see how the others continue.

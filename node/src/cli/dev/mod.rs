@@ -19,11 +19,11 @@ use sluice_config::{Config, ConfigError, ConfigErrors, Env, Flags};
 use tokio::io::AsyncReadExt;
 
 use crate::app::{App, Options};
-use crate::cli::exit_status::EXIT_INTERNAL;
 use crate::cli::signals;
-use crate::cli::terminal::print_stdout;
 
 pub(crate) use broker::DevBroker;
+use sluice_cli::exit_status::EXIT_INTERNAL;
+use sluice_cli::terminal::print_stdout;
 use topic::DevTopic;
 use welcome::Welcome;
 

@@ -12,12 +12,12 @@ use sluice_config::Config;
 use sluice_raft::{ConsensusError, ExportedRegistry};
 use sluice_types::{Clock, SystemClock};
 
-use crate::cli::admin_port::Failure;
-use crate::cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
 use crate::cli::recover;
-use crate::cli::terminal::{print_stderr, print_stdout};
 
 use file::RegistryFile;
+use sluice_cli::Failure;
+use sluice_cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
+use sluice_cli::terminal::{print_stderr, print_stdout};
 
 /// The subcommands of `sluice registry`.
 #[derive(Clone, Debug, clap::Subcommand)]

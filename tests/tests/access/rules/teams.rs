@@ -190,7 +190,11 @@ async fn anonymous_is_no_team_and_a_hidden_session_protects_its_group() {
     }
 
     let auditor = access.client("auditor", &anonymous);
-    let id = subscribe(&auditor, &json!({"group_id": group, "topics": [secret]})).await;
+    let uncommitted = create_topic("billing", 5).await;
+    // With `latest`, the session would commit where it starts.
+    let topics = [&secret, &uncommitted];
+    let body = json!({"group_id": group, "topics": topics, "auto_offset_reset": "earliest"});
+    let id = subscribe(&auditor, &body).await;
     auditor.delete(&id).await.expect(204);
     let developer = access.client("developer", &anonymous);
     eventually(DEADLINE, "the session's end is known", async || {
@@ -203,6 +207,15 @@ async fn anonymous_is_no_team_and_a_hidden_session_protects_its_group() {
         refused.code() == Some("access_denied")
     })
     .await;
+
+    // Only the hidden session shows that the group has read this topic.
+    let preview = format!("{path}/reset-offsets?topic={uncommitted}&to=latest");
+    eventually(DEADLINE, "the preview is refused", async || {
+        let refused = developer.call(Method::GET, &preview, ()).await;
+        refused.code() == Some("group_not_found")
+    })
+    .await;
+    auditor.call(Method::GET, &preview, ()).await.expect(200);
 }
 
 #[tokio::test]

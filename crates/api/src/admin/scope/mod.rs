@@ -27,7 +27,7 @@ use sluice_access_rules::Caller;
 use sluice_cluster::ownership::Error;
 use sluice_cluster::queues::QueueAccess;
 use sluice_kafka::admin::MemberDescription;
-use sluice_monitor::{Alert, Backlog, Event, GroupReading, RecentSession, Worker};
+use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{PrincipalName, QueueSpec};
@@ -36,6 +36,8 @@ use crate::prelude::*;
 use crate::sessions::SessionToDelete;
 use kinds::Subject;
 pub(crate) use redact::Redact;
+use sluice_wire::admin::{Alert, Event, GroupReading};
+use sluice_wire::queues::Worker;
 
 /// How long Kafka may take to say whether a user may view a queue.
 const ACL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -402,7 +404,7 @@ impl Scope {
                 visible.push(alert.clone());
             }
         }
-        visible.extend(Alert::in_place_of_hiding(all));
+        visible.extend(alert_in_place_of_hiding(all));
         visible.sort_by_key(|alert| alert.severity);
         Ok(visible)
     }

@@ -5,18 +5,14 @@
 
 use std::sync::Arc;
 
-use sluice_monitor::{
-    Alert, AlertKind, BacklogSample, Cause, ClientRequests, Diagnosis, Event, EventKind,
-    GroupPartition, LiveSession, SessionPartition, Worker, WorkerId,
+use sluice_wire::admin::{
+    Alert, AlertKind, AlertList, BacklogCurve, BacklogSample, Cause, ClientRequests, ConsumerList,
+    Diagnosis, Event, EventKind, EventList, GroupDescription, GroupList, GroupMember,
+    GroupPartition, InspectedConsumer, ListedConsumer, ListedGroup, LiveSession, NativeGroups,
+    SessionPartition,
 };
-use sluice_wire::queues::{InspectedQueue, InspectedQueues};
+use sluice_wire::queues::{InspectedQueue, InspectedQueues, Worker, WorkerId, WorkerList};
 use uuid::Uuid;
-
-use crate::admin::alerts::BacklogCurve;
-use crate::responses::{
-    AlertList, ConsumerList, EventList, GroupDescription, GroupList, GroupMember,
-    InspectedConsumer, ListedConsumer, ListedGroup, NativeGroups, WorkerList,
-};
 
 /// The original names the producer, which can belong to another team.
 const OPEN_TRANSACTION: &str = "An open transaction holds back records. The description of the topic shows in which partition.";

@@ -12,7 +12,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{ClientContext, TopicPartitionList, bindings as sys};
 use sluice_types::TopicName;
 
-use super::conversion::{copy_list, copy_text, error_code};
+use super::conversion::{borrow_array, copy_list, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
 use crate::admin::{GroupDescription, MemberDescription, TopicSettings};
 
@@ -30,11 +30,8 @@ fn unexplained(code: Code) -> Refusal {
 pub(super) unsafe fn items<'a, T>(get: impl FnOnce(&mut usize) -> *mut T) -> &'a [T] {
     let mut count = 0;
     let start = get(&mut count);
-    match count {
-        0 => &[],
-        // SAFETY: as promised by the caller.
-        _ => unsafe { std::slice::from_raw_parts(start, count) },
-    }
+    // SAFETY: as promised by the caller.
+    unsafe { borrow_array(start, count) }
 }
 
 /// # Safety

@@ -1,4 +1,4 @@
-//! Copies texts, bytes, error codes and partition lists of librdkafka to Rust types.
+//! Copies texts, bytes, arrays, error codes and partition lists of librdkafka to Rust types.
 
 use std::ffi::{CStr, c_char, c_void};
 
@@ -21,6 +21,20 @@ pub(super) fn error_code(error: RDKafkaRespErr) -> Option<RDKafkaErrorCode> {
 pub(super) unsafe fn borrow_bytes<'a>(start: *const c_void, size: usize) -> Option<&'a [u8]> {
     // SAFETY: as promised by the caller.
     (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), size) })
+}
+
+/// Borrows an array of librdkafka. It is empty if the pointer is null or the count is negative.
+///
+/// # Safety
+/// `start` is null, or has `count` items that are valid during `'a`.
+pub(super) unsafe fn borrow_array<'a, T>(start: *const T, count: impl TryInto<usize>) -> &'a [T] {
+    match count.try_into() {
+        // SAFETY: as promised by the caller.
+        Ok(count) if count > 0 && !start.is_null() => unsafe {
+            std::slice::from_raw_parts(start, count)
+        },
+        _ => &[],
+    }
 }
 
 /// Copies a C string of librdkafka. Bytes that are not UTF-8 are replaced.
@@ -56,10 +70,7 @@ pub(super) unsafe fn copy_list(
     // SAFETY: a valid list has `cnt` elements with NUL-terminated topics, and metadata of the given
     // size.
     unsafe {
-        let elements = match usize::try_from((*list).cnt) {
-            Ok(count) if count > 0 => std::slice::from_raw_parts((*list).elems, count),
-            _ => &[],
-        };
+        let elements = borrow_array((*list).elems, (*list).cnt);
         let copies = elements.iter().filter_map(|it| copy_partition(it));
         copies.collect()
     }

@@ -1,4 +1,4 @@
-//! Fetches the metadata of several topics with one request.
+//! Fetches the metadata of several topics, or of all, with one request.
 
 use std::collections::BTreeSet;
 use std::ffi::{c_char, c_int};
@@ -11,7 +11,7 @@ use rdkafka::types::RDKafkaRespErr;
 use rdkafka::{ClientContext, bindings as sys};
 use sluice_types::{Partition, TopicName};
 
-use super::conversion::{copy_text, error_code};
+use super::conversion::{borrow_array, copy_text, error_code};
 use super::writer_offsets::{c_string, millis};
 use crate::admin::{BrokerMetadata, PartitionMetadata};
 
@@ -35,7 +35,7 @@ pub(crate) fn request_missing_metadata<C: ClientContext>(client: &Client<C>) {
     unsafe { sluice_request_missing_metadata(client.native_ptr()) }
 }
 
-/// Kafka's response to a `Metadata` request that names its topics.
+/// Kafka's response to a `Metadata` request, with the error of each topic.
 #[derive(Default)]
 pub(crate) struct TopicsMetadata {
     pub brokers: Vec<BrokerMetadata>,
@@ -66,20 +66,49 @@ pub(crate) fn topics_metadata<C: ClientContext>(
     let names: Result<Vec<_>, _> = names.collect();
     let names = names.map_err(KafkaError::MetadataFetch)?;
     let pointers = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
-    let mut metadata = ptr::null();
-    // SAFETY: the client and the names live through the call. Without an error, the metadata is valid,
-    // belongs to this function, and is destroyed once, after it has been copied.
+    // SAFETY: the client and the names live through the call, which returns metadata or an error.
     unsafe {
-        let error = sluice_metadata(
-            client.native_ptr(),
-            pointers.as_ptr(),
-            pointers.len(),
-            millis(wait),
-            &mut metadata,
-        );
-        if let Some(code) = error_code(error) {
-            return Err(KafkaError::MetadataFetch(code));
-        }
+        request_metadata(|metadata| {
+            sluice_metadata(
+                client.native_ptr(),
+                pointers.as_ptr(),
+                pointers.len(),
+                millis(wait),
+                metadata,
+            )
+        })
+    }
+}
+
+/// *Blocking.* Asks any broker about all topics that it shows to the client.
+///
+/// # Errors
+/// No broker responded in time.
+pub(crate) fn all_metadata<C: ClientContext>(
+    client: &Client<C>,
+    wait: Duration,
+) -> Result<TopicsMetadata, KafkaError> {
+    const ALL_TOPICS: c_int = 1;
+    let client = client.native_ptr();
+    // SAFETY: the client lives through the call, which returns metadata or an error.
+    unsafe {
+        request_metadata(|metadata| {
+            sys::rd_kafka_metadata(client, ALL_TOPICS, ptr::null_mut(), metadata, millis(wait))
+        })
+    }
+}
+
+/// # Safety
+/// Unless `request` returns an error, it stores valid metadata in its argument, and gives it away.
+unsafe fn request_metadata(
+    request: impl FnOnce(&mut *const sys::rd_kafka_metadata) -> RDKafkaRespErr,
+) -> Result<TopicsMetadata, KafkaError> {
+    let mut metadata = ptr::null();
+    if let Some(code) = error_code(request(&mut metadata)) {
+        return Err(KafkaError::MetadataFetch(code));
+    }
+    // SAFETY: the metadata is valid, and is destroyed once, after it has been copied.
+    unsafe {
         let copied = copy_metadata(&*metadata);
         sys::rd_kafka_metadata_destroy(metadata);
         Ok(copied)
@@ -91,7 +120,7 @@ pub(crate) fn topics_metadata<C: ClientContext>(
 unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
     // SAFETY: its arrays have as many items as it says. Its texts are null or NUL-terminated.
     unsafe {
-        let brokers = array(metadata.brokers, metadata.broker_cnt).iter();
+        let brokers = borrow_array(metadata.brokers, metadata.broker_cnt).iter();
         let brokers = brokers.map(|broker| BrokerMetadata {
             id: broker.id,
             host: copy_text(broker.host),
@@ -101,33 +130,23 @@ unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
             Some(PartitionMetadata {
                 partition: Partition::new(partition.id).ok()?,
                 leader: (partition.leader >= 0).then_some(partition.leader),
-                replicas: array(partition.replicas, partition.replica_cnt).to_vec(),
-                in_sync_replicas: array(partition.isrs, partition.isr_cnt).to_vec(),
+                replicas: borrow_array(partition.replicas, partition.replica_cnt).to_vec(),
+                in_sync_replicas: borrow_array(partition.isrs, partition.isr_cnt).to_vec(),
             })
         };
         let copy_topic = |topic: &sys::rd_kafka_metadata_topic| {
-            let partitions = array(topic.partitions, topic.partition_cnt).iter();
+            let partitions = borrow_array(topic.partitions, topic.partition_cnt).iter();
             Some(TopicMetadata {
                 name: copy_text(topic.topic).parse().ok()?,
                 error: error_code(topic.err),
                 partitions: partitions.filter_map(copy_partition).collect(),
             })
         };
-        let topics = array(metadata.topics, metadata.topic_cnt).iter();
+        let topics = borrow_array(metadata.topics, metadata.topic_cnt).iter();
         TopicsMetadata {
             brokers: brokers.collect(),
             topics: topics.filter_map(copy_topic).collect(),
         }
-    }
-}
-
-/// # Safety
-/// `start` has `count` items, which are valid during `'a`.
-unsafe fn array<'a, T>(start: *const T, count: c_int) -> &'a [T] {
-    match usize::try_from(count) {
-        Ok(0) | Err(_) => &[],
-        // SAFETY: as promised by the caller.
-        Ok(count) => unsafe { std::slice::from_raw_parts(start, count) },
     }
 }
 

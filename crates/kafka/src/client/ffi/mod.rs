@@ -8,7 +8,7 @@
 //! send_queue.rs    withdraws records that a producer has not sent
 //! client.rs        versions, token, membership, positions, and the write status of a record
 //! responses.rs     which broker has responded to a client, and which responses were lost
-//! metadata.rs      the metadata of several topics, with one request
+//! metadata.rs      the metadata of several topics or of all, with one request
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
@@ -50,7 +50,9 @@ pub(crate) use client::{
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
 pub(crate) use memory_file::MemoryFile;
-pub(crate) use metadata::{TopicsMetadata, request_missing_metadata, topics_metadata};
+pub(crate) use metadata::{
+    TopicsMetadata, all_metadata, request_missing_metadata, topics_metadata,
+};
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub(crate) use record_queue::{

@@ -10,7 +10,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use sluice_types::{Partition, PartitionMap, TopicId, TopicName, TopicPartition};
 
 use super::admin::items;
-use super::conversion::{copy_text, error_code};
+use super::conversion::{borrow_array, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
 use crate::client::known_brokers::join_address;
 
@@ -49,10 +49,10 @@ pub(crate) fn unreadable_topics<C: rdkafka::ClientContext>(
     let if_unreadable = |topic| unsafe {
         let mut count = 0;
         let operations = sys::rd_kafka_TopicDescription_authorized_operations(topic, &mut count);
-        if operations.is_null() || count == 0 {
+        let operations = borrow_array(operations, count);
+        if operations.is_empty() {
             return None;
         }
-        let operations = std::slice::from_raw_parts(operations, count);
         let can_read = operations.contains(&RD_KAFKA_ACL_OPERATION_READ)
             || operations.contains(&RD_KAFKA_ACL_OPERATION_ALL);
         if can_read {

@@ -1,0 +1,114 @@
+//! Defines how operators list and describe consumer groups.
+
+use std::collections::BTreeSet;
+
+use sluice_types::{ConsumerId, Partitions};
+
+use super::{ListLimit, PageNumber};
+use crate::prelude::*;
+
+#[derive(Default, Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+pub struct GroupQuery {
+    /// Only groups with this text in their id or their topics
+    pub search: Option<Text<255>>,
+    /// The most groups in the page, {min} to {max}; by default {default}
+    pub limit: ListLimit,
+    /// The number of the page; by default 1
+    pub page: Option<PageNumber>,
+    /// Whether to ask Kafka for its other consumer groups too; by default `false`
+    pub native: Option<Flag>,
+}
+
+/// A page of the list of groups.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"groups": [{"group_id": "demo", "topics": ["orders"], "sessions": 0, "lag_records": 5000, "lag_ms": 95000}], "total": 1, "measured_at": 1704537600000i64}))]
+pub struct GroupList {
+    pub groups: Vec<ListedGroup>,
+    /// How many groups match, in all pages.
+    pub total: usize,
+    /// When the lag was measured, in milliseconds since 1970-01-01 UTC; `null` before the first time.
+    #[schema(required)]
+    pub measured_at: Option<i64>,
+    /// Only with `native=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub native: Option<NativeGroups>,
+}
+
+/// The consumer groups in Kafka that have no recent session, and are not queues. With access control,
+/// only those that you may use.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct NativeGroups {
+    /// The first `limit` of those whose id contains `search`, sorted.
+    pub group_ids: Vec<ApiGroupId>,
+    /// How many match, also beyond `limit`.
+    pub total: usize,
+    /// Why they cannot be listed, or `null`.
+    #[schema(required)]
+    pub error: Option<String>,
+}
+
+/// A group in the list of groups.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct ListedGroup {
+    pub group_id: ApiGroupId,
+    #[schema(value_type = Vec<ApiTopicName>)]
+    pub topics: BTreeSet<TopicName>,
+    /// How many sessions it has now.
+    pub sessions: usize,
+    /// The records after its committed offsets; `null` if Kafka has not told.
+    #[schema(required)]
+    pub lag_records: Option<i64>,
+    /// The age of the oldest of them, in milliseconds.
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
+}
+
+/// A consumer group.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}]}))]
+pub struct GroupDescription {
+    pub group_id: ApiGroupId,
+    /// `null` with the broker of `sluice dev`, which cannot list them.
+    #[schema(required)]
+    pub members: Option<Vec<GroupMember>>,
+    pub partitions: Vec<GroupPartition>,
+}
+
+/// A member of a consumer group.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct GroupMember {
+    pub member_id: String,
+    /// The session behind the member; `null` for another Kafka client.
+    #[schema(value_type = Option<String>, required)]
+    pub consumer_id: Option<ConsumerId>,
+    pub client_id: String,
+    /// The address from which it connects to Kafka. For a session, it is empty on the client port.
+    pub host: String,
+    #[schema(value_type = BTreeMap<ApiTopicName, Vec<ApiPartition>>)]
+    pub assignment: Partitions,
+}
+
+/// A partition that a group reads.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct GroupPartition {
+    #[schema(value_type = String)]
+    pub topic: TopicName,
+    pub partition: i32,
+    /// The group's committed offset; `null` if it has none.
+    #[schema(required)]
+    pub committed: Option<i64>,
+    /// The end of the log, including open transactions; `null` if Kafka has not told.
+    #[schema(required)]
+    pub end: Option<i64>,
+    /// The records in the log after the committed offset; without one, all of them. `null` if `end` is.
+    #[schema(required)]
+    pub lag_records: Option<i64>,
+    /// The age of the first of them, in milliseconds; `null` if `end` is.
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
+    /// Why `end` is not known, or `null`.
+    #[schema(required)]
+    pub error: Option<String>,
+}

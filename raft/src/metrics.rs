@@ -117,15 +117,6 @@ impl Counters {
         let requested_moves = self.requested_moves.lock();
         requested_moves.get(id) == Some(&epoch)
     }
-
-    /// Returns how many session moves were counted for this cause. For tests.
-    #[cfg(test)]
-    pub(crate) fn moved_count(&self, cause: &str) -> u64 {
-        self.metrics
-            .sessions_moved
-            .with_label_values(&[cause])
-            .get()
-    }
 }
 
 /// Why a session was moved.

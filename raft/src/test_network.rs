@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::liveness::ProbeResult;
 use crate::{RaftServer, Transport, TransportError};
 
 /// Simulates the links between Raft members, by their addresses. Clones are the same network.
@@ -20,8 +19,6 @@ struct NetworkState {
     members: HashMap<String, Weak<RaftServer>>,
     /// Pairs of sender and receiver between which frames are lost.
     cut_links: HashSet<(String, String)>,
-    /// Pairs of sender and receiver whose address the sender cannot resolve.
-    unresolved: HashSet<(String, String)>,
     delay: Duration,
     delay_per_kib: Duration,
     call_count: usize,
@@ -51,12 +48,6 @@ impl InMemoryNetwork {
         self.state().cut_links.insert(link);
     }
 
-    /// Lets a Raft member fail to resolve the address of another. It still responds to that member.
-    pub(crate) fn hide_address(&self, from: &str, to: &str) {
-        let link = (from.to_owned(), to.to_owned());
-        self.state().unresolved.insert(link);
-    }
-
     /// Loses all frames between two sets of Raft members from now on.
     pub(crate) fn partition(&self, one: &[&str], other: &[&str]) {
         for a in one {
@@ -70,19 +61,6 @@ impl InMemoryNetwork {
     /// Repairs all links between the Raft members.
     pub(crate) fn heal(&self) {
         self.state().cut_links.clear();
-        self.state().unresolved.clear();
-    }
-
-    /// Returns the result of a connection attempt. A cut link gives no result.
-    pub(crate) fn probe(&self, from: &str, to: &str) -> ProbeResult {
-        if self.is_cut(from, to) || self.is_cut(to, from) {
-            return ProbeResult::Unknown;
-        }
-        let member = self.state().members.get(to).cloned();
-        match member.and_then(|member| member.upgrade()) {
-            Some(_) => ProbeResult::Connected,
-            None => ProbeResult::Refused,
-        }
     }
 
     /// Delays every request and every response by this time.
@@ -142,10 +120,6 @@ impl Transport for InMemoryTransport {
         deadline: Instant,
     ) -> Result<Vec<u8>, TransportError> {
         self.network.state().call_count += 1;
-        let link = (self.from.clone(), address.to_owned());
-        if self.network.state().unresolved.contains(&link) {
-            return Err(TransportError::NotReached("unknown host".to_owned()));
-        }
         if self.network.is_cut(&self.from, address) {
             return self.time_out(deadline).await;
         }

@@ -22,12 +22,3 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
         sleep(Duration::from_millis(5)).await;
     }
 }
-
-/// Calls `check` repeatedly for this long. `check` panics if the condition does not hold.
-pub(crate) async fn always(time: Duration, mut check: impl FnMut()) {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
-        check();
-        sleep(Duration::from_millis(20)).await;
-    }
-}

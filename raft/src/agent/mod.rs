@@ -15,7 +15,8 @@
 //!
 //! The rules are in [`liveness`](crate::liveness), [`lease`](crate::lease),
 //! [`failover`](crate::failover) and [`rebalance`](crate::rebalance), which are pure. This module
-//! gives them a clock and a network.
+//! gives them a clock and a network. Its tests are in the cluster's simulation, in
+//! `crates/cluster/tests/simulation/scenarios/agent/`.
 
 mod blocked;
 mod clock;
@@ -35,8 +36,6 @@ mod options;
 mod probe;
 mod registration;
 mod report;
-#[cfg(test)]
-mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

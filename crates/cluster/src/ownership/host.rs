@@ -1,5 +1,5 @@
-//! Defines the operations on local sessions that the ownership code needs. In tests, a fake
-//! implements them.
+//! Defines the operations on local sessions that the ownership code needs. The simulation has
+//! its own implementation.
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -18,6 +18,8 @@ mod capacity;
 mod core;
 mod deletion;
 mod error;
+#[cfg(test)]
+mod fixtures;
 mod following;
 mod handover;
 mod host;
@@ -34,8 +36,6 @@ mod session_registry;
 mod session_rights;
 mod subscribe;
 mod supervisor;
-#[cfg(test)]
-mod tests;
 mod topic_selection;
 
 use std::sync::Arc;

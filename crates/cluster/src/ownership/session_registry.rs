@@ -203,7 +203,7 @@ mod tests {
 
     use super::*;
     use crate::membership::NodeInfo;
-    use crate::ownership::tests::spec;
+    use crate::ownership::fixtures::spec;
 
     fn node() -> NodeId {
         NodeId {

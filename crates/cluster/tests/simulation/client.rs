@@ -19,7 +19,7 @@ use crate::session::{BATCH, partition};
 use crate::{chance, ms};
 
 /// The timeout of sessions that must not expire.
-const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// What clients must tolerate in a scenario.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -78,6 +78,26 @@ pub(crate) enum Pace {
 /// Returns the id of the session that a client creates after `count` others.
 pub(crate) fn session_id(number: usize, count: usize) -> ConsumerId {
     format!("c{number}-{count}").parse().unwrap()
+}
+
+/// Returns the settings of a session, which has a group of its own.
+pub(crate) fn spec(id: &ConsumerId, session_timeout: Duration) -> SessionSpec {
+    SessionSpec {
+        principal: None,
+        kafka_user: None,
+        group_id: id.as_str().parse().unwrap(),
+        topics: [partition().topic].into_iter().collect(),
+        auto_offset_reset: OffsetReset::Earliest,
+        session_timeout,
+        auto_commit: false,
+        auto_commit_interval: ms(5_000),
+        isolation_level: IsolationLevel::ReadCommitted,
+        key_format: Format::String,
+        value_format: Format::String,
+        assignment_strategy: AssignmentStrategy::CooperativeSticky,
+        client_id: "sluice".to_owned(),
+        options: Default::default(),
+    }
 }
 
 /// Keeps polling one session.
@@ -146,22 +166,7 @@ impl Client {
     }
 
     async fn subscribe(&self, session_timeout: Duration) -> CreationStamp {
-        let spec = SessionSpec {
-            principal: None,
-            kafka_user: None,
-            group_id: self.id.as_str().parse().unwrap(),
-            topics: [partition().topic].into_iter().collect(),
-            auto_offset_reset: OffsetReset::Earliest,
-            session_timeout,
-            auto_commit: false,
-            auto_commit_interval: ms(5_000),
-            isolation_level: IsolationLevel::ReadCommitted,
-            key_format: Format::String,
-            value_format: Format::String,
-            assignment_strategy: AssignmentStrategy::CooperativeSticky,
-            client_id: "sluice".to_owned(),
-            options: Default::default(),
-        };
+        let spec = spec(&self.id, session_timeout);
         let subscribing = self.insist(Kind::Subscribe(Box::new(spec)), Effect::Read);
         CreationStamp::from_number(subscribing.await.cast_unsigned())
     }

@@ -11,6 +11,7 @@ use sluice_raft::BootInstant;
 use sluice_raft::agent::MonotonicClock;
 use sluice_types::{Clock, Timestamp};
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::{Instant, advance, sleep_until};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -34,11 +35,27 @@ pub(crate) fn now() -> Duration {
 }
 
 /// The clocks of a node, with an origin of their own.
-pub(crate) struct NodeClock(pub(crate) Duration);
+pub(crate) struct NodeClock {
+    origin_millis: AtomicU64,
+}
+
+impl NodeClock {
+    pub(crate) fn with_random_origin() -> Self {
+        Self {
+            origin_millis: fastrand::u64(..1_000_000).into(),
+        }
+    }
+
+    /// Moves the monotonic clock forward, as a suspension of the machine does. No timer fires.
+    pub(crate) fn jump(&self, time: Duration) {
+        let millis = time.as_millis().try_into().unwrap();
+        self.origin_millis.fetch_add(millis, Ordering::Relaxed);
+    }
+}
 
 impl MonotonicClock for NodeClock {
     fn now(&self) -> BootInstant {
-        BootInstant::from_origin(self.0 + now())
+        BootInstant::from_origin(ms(self.origin_millis.load(Ordering::Relaxed)) + now())
     }
 }
 
@@ -66,6 +83,8 @@ pub(crate) fn start_log() {
 }
 
 struct Process {
+    /// The tasks that are not `Send`, such as those of ports.
+    local_tasks: LocalSet,
     runtime: Runtime,
     /// The last turn, on the runtime's clock and as [`now`].
     last_turn: (Instant, Duration),
@@ -84,6 +103,7 @@ impl Process {
             .unwrap();
         Self {
             last_turn: (runtime.block_on(async { Instant::now() }), now()),
+            local_tasks: LocalSet::new(),
             runtime,
             is_frozen: false,
         }
@@ -92,7 +112,7 @@ impl Process {
     fn take_turn(&mut self) {
         let passed = now() - self.last_turn.1;
         self.last_turn = (self.last_turn.0 + passed, now());
-        self.runtime.block_on(async {
+        self.local_tasks.block_on(&self.runtime, async {
             if passed > TICK {
                 // After a freeze, all timers fire late.
                 advance(passed - TICK).await;
@@ -179,6 +199,16 @@ impl Cluster {
         }
     }
 
+    /// Starts a task on a node. It need not be `Send`.
+    pub(crate) fn spawn_local(
+        &self,
+        number: usize,
+        task: impl Future<Output = ()> + 'static,
+    ) -> JoinHandle<()> {
+        let process = self.nodes[number].as_ref().unwrap();
+        process.local_tasks.spawn_local(task)
+    }
+
     /// Runs a task on a node, and returns its result.
     pub(crate) fn call<F>(&mut self, number: usize, task: impl FnOnce(Arc<Node>) -> F) -> F::Output
     where
@@ -194,6 +224,32 @@ impl Cluster {
             }
         });
         task.now_or_never().unwrap().unwrap()
+    }
+
+    /// Runs for this time, and calls `check` after each tick.
+    pub(crate) fn run_and_check(&mut self, time: Duration, mut check: impl FnMut()) {
+        let end = now() + time;
+        while now() < end {
+            self.run_for(TICK);
+            check();
+        }
+    }
+
+    /// Like [`Self::run_until`], but stops in the first tick in which `check` returns a value.
+    #[track_caller]
+    pub(crate) fn wait_for<T>(
+        &mut self,
+        within: Duration,
+        mut check: impl FnMut() -> Result<T, String>,
+    ) -> T {
+        let deadline = now() + within;
+        loop {
+            match check() {
+                Ok(value) => return value,
+                Err(problem) => assert!(now() < deadline, "after {within:?}, {problem}"),
+            }
+            self.run_for(TICK);
+        }
     }
 
     /// Runs until `check` succeeds, and panics with its error if that takes too long.

@@ -9,9 +9,10 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_raft::agent::Prober;
+use sluice_raft::agent::{KafkaContact, Prober};
 use sluice_raft::liveness::ProbeResult;
-use sluice_raft::{NodeAddress, Transport, TransportError};
+use sluice_raft::{ConsensusTiming, NodeAddress, ProtocolVersion, Transport, TransportError};
+use sluice_types::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,16 +33,22 @@ pub(crate) struct Network {
     /// The nodes that a firewall makes look dead while they have a lease.
     pub(crate) firewalled: BTreeSet<usize>,
     pub(crate) without_kafka: BTreeSet<usize>,
+    /// What these nodes report about Kafka, whatever their checks find.
+    pub(crate) kafka_contacts: BTreeMap<usize, KafkaContact>,
     /// Since when the watchdogs of these nodes report a blocked thread.
     pub(crate) blocked_since: BTreeMap<usize, Duration>,
     /// One in so many messages suffers each kind of fault. `None` in a healthy network.
     pub(crate) fault_rate: Option<u32>,
-    /// Whether requests are forwarded by `transport.rs`. The faults above do not apply to it.
-    pub(crate) uses_transport: bool,
-    /// How many seeks it has passed on after their connections were reset.
-    pub(crate) late_seeks: usize,
     /// The limit with which nodes start.
     pub(crate) sessions_per_node: Option<u32>,
+    /// Whether nodes start without the task that hands their sessions over.
+    pub(crate) without_handovers: bool,
+    /// The timeouts with which nodes start.
+    pub(crate) timing: ConsensusTiming,
+    /// The highest version that starting nodes support, if it is not the latest.
+    pub(crate) version: Option<ProtocolVersion>,
+    /// The incarnations whose own processes have been told to drop their sessions.
+    pub(crate) abandoned: BTreeSet<NodeId>,
     /// When a node was last frozen or thawed.
     pub(crate) last_freeze: Duration,
 }
@@ -164,9 +171,12 @@ impl Prober for Link {
         let to = number_at(address.as_str());
         let network = network();
         let is_cut = network.cut.contains(&(from, to));
-        if is_cut && !network.firewalled.contains(&to) {
+        let is_cut_in_return = network.cut.contains(&(to, from));
+        if network.firewalled.contains(&to) && (is_cut || is_cut_in_return) {
+            ProbeResult::Refused
+        } else if is_cut {
             ProbeResult::Unknown
-        } else if !is_cut && network.nodes.contains_key(&to) {
+        } else if network.nodes.contains_key(&to) {
             ProbeResult::Connected
         } else {
             ProbeResult::Refused

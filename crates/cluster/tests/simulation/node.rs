@@ -11,25 +11,27 @@ use sluice_raft::{Consensus, ConsensusTiming, Options, ProtocolVersion, RaftMemb
 use sluice_runtime::{Deadline, Tasks};
 use sluice_types::{ConsumerId, NodeName};
 use tokio::runtime::Handle;
-use tokio::sync::{RwLock, mpsc, watch};
+use tokio::sync::{RwLock, mpsc};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{NodeClock, now};
 use crate::ms;
 use crate::network::{Link, address, network};
 use crate::requests::PeerClient;
+use crate::script::{LeaseClock, script};
 use crate::session::Host;
 
 pub(crate) struct Node {
     pub(crate) number: usize,
     pub(crate) runtime: Handle,
+    pub(crate) clock: Arc<NodeClock>,
     pub(crate) member: ClusterMember,
     pub(crate) ownership: Ownership<Host>,
     pub(crate) host: Host,
     pub(crate) peers: Arc<PeerClient>,
     /// Each running request has a read guard.
     pub(crate) requests: RwLock<()>,
-    tasks: Tasks,
+    pub(crate) tasks: Tasks,
 }
 
 pub(crate) fn name(number: usize) -> NodeName {
@@ -47,7 +49,7 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
         kafka: NodeHealth::register(&prometheus::Registry::new()).unwrap(),
         ownership: OnceLock::new(),
     });
-    let clock = Arc::new(NodeClock(ms(fastrand::u64(..1_000_000))));
+    let clock = Arc::new(NodeClock::with_random_origin());
     let member = open_member(number, health.clone(), clock.clone()).await;
     let identity = member.identity();
     let registry = member.registry();
@@ -56,8 +58,16 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
     let for_sessions = ClusterSessionRegistry::new(registry.clone(), identity.clone());
     let host = Host::new(number, for_sessions, sender);
     let sessions = host.clone();
-    let rules = watch::channel(None).1;
-    let ownership = Ownership::start(identity, registry, sessions, events, clock, rules, &tasks);
+    let rules = script().rules.subscribe();
+    let ownership = Ownership::start(
+        identity,
+        registry,
+        sessions,
+        events,
+        clock.clone(),
+        rules,
+        &tasks,
+    );
     health.ownership.get_or_init(|| ownership.clone());
     tasks.spawn("kafka_health", async move {
         loop {
@@ -71,7 +81,9 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
         }
     });
     let abandoning = ownership.clone();
+    let ending = member.identity();
     let abandon = move || {
+        network().abandoned.insert(ending.node());
         let ownership = abandoning.clone();
         async move { ownership.abandon(Deadline::after(ms(5_000))).await }
     };
@@ -79,7 +91,9 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
     member.join_cluster(&tasks, peers, abandon);
     let agent = &member.membership().unwrap().agent;
     let handovers = ownership.run_handovers(agent.clone(), agent.requested_moves());
-    tasks.spawn("handovers", handovers);
+    if !network().without_handovers {
+        tasks.spawn("handovers", handovers);
+    }
     let following = ownership.clone().follow_clients(agent.clone());
     tasks.spawn("follow_clients", following);
     let peer_client = Arc::new(PeerClient::new(number));
@@ -87,6 +101,7 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
     let node = Node {
         number,
         runtime: Handle::current(),
+        clock,
         member,
         ownership,
         host,
@@ -111,14 +126,15 @@ async fn open_member(number: usize, health: Arc<Health>, clock: Arc<NodeClock>) 
         transport: Arc::new(Link(number)),
         timing: ConsensusTiming {
             is_deterministic: true,
-            ..ConsensusTiming::default()
+            ..network().timing.clone()
         },
     });
     let consensus = Arc::new(consensus.await.unwrap());
+    let version = network().version.unwrap_or(ProtocolVersion::LATEST);
     let options = AgentOptions {
         name: name(number),
         address: address(number).parse().unwrap(),
-        version: ProtocolVersion::LATEST,
+        version,
         release: "simulation".to_owned(),
         capacity: network().sessions_per_node.unwrap_or(1_000),
         heartbeat_source: health,
@@ -129,7 +145,8 @@ async fn open_member(number: usize, health: Arc<Health>, clock: Arc<NodeClock>) 
         failover_rate: Default::default(),
         rebalance_policy: Default::default(),
     };
-    ClusterMember::new(consensus.clone(), NodeAgent::new(consensus, options), clock)
+    let agent = NodeAgent::new(consensus.clone(), options);
+    ClusterMember::new(consensus, agent, Arc::new(LeaseClock(clock)))
 }
 
 impl Node {
@@ -177,7 +194,8 @@ impl HeartbeatSource for Health {
     }
 
     fn kafka_contact(&self) -> KafkaContact {
-        self.kafka.kafka_contact()
+        let contact = network().kafka_contacts.get(&self.number).copied();
+        contact.unwrap_or_else(|| self.kafka.kafka_contact())
     }
 
     fn blocked_for(&self) -> Duration {

@@ -32,16 +32,20 @@ fn change(cluster: &mut Cluster, command: Command) {
 
 pub(crate) fn create(cluster: &mut Cluster) {
     let topics = ["jobs".parse().unwrap()].into();
-    let spec = Arc::new(QueueSpec::new(topics, "dead-letters".parse().unwrap()));
+    let spec = QueueSpec::new(topics, "dead-letters".parse().unwrap());
     for queue in 0..QUEUES {
-        let command = Command::PutQueue {
-            name: queue_name(queue),
-            revision: QueueRevision::default(),
-            spec: Arc::clone(&spec),
-            principal: None,
-        };
-        change(cluster, command);
+        put(cluster, queue_name(queue), spec.clone());
     }
+}
+
+pub(crate) fn put(cluster: &mut Cluster, name: QueueName, spec: QueueSpec) {
+    let command = Command::PutQueue {
+        name,
+        revision: QueueRevision::default(),
+        spec: Arc::new(spec),
+        principal: None,
+    };
+    change(cluster, command);
 }
 
 /// Moves a queue as an operator does.

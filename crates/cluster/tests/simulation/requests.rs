@@ -13,18 +13,17 @@ use sluice_cluster::operations::{
     Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Links, Located,
     OwnerCall, PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
 };
-use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, RoutedRequest};
+use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, Owner, RoutedRequest};
 use sluice_raft::{NodeState, RegistryHandle, SessionView};
 use sluice_types::{ConsumerId, Epoch, Limit, NodeId, SessionSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::{TICK, now};
-use crate::ms;
 use crate::network::{ConnectionError, call, network, number_at};
 use crate::node::{Node, name};
 use crate::session::Host;
-use crate::transport::NodeTransport;
+use crate::{ms, ports};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -58,6 +57,8 @@ pub(crate) enum Action {
         offset: i64,
     },
     Assign,
+    /// A poll that finds no records for this long. It returns the epoch that has served it.
+    Wait(Duration),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,12 +146,7 @@ pub(crate) async fn serve(
     if let Some(from) = from {
         call.routed = RoutedRequest::from_other_node(Caller::UNRESTRICTED, name(from));
     }
-    let addressed = Addressed {
-        to: request.clone(),
-        arguments: Serve(request.effect),
-    };
-    let peers = &*node.peers;
-    let response = match route(&node.ownership, peers, node, &mut call, &addressed).await {
+    let response = match route_call(node, &request, &mut call).await {
         Ok(output) => Ok(output),
         Err(CallError::Session(error)) => Err(error.into()),
         Err(CallError::Coded(error)) => Err(serde_json::from_str(&error.code).unwrap()),
@@ -167,6 +163,18 @@ pub(crate) async fn serve(
         }
         response => response,
     }
+}
+
+pub(crate) async fn route_call(
+    node: &Node,
+    request: &Request,
+    call: &mut Call<'_>,
+) -> Result<i64, CallError> {
+    let addressed = Addressed {
+        to: request.clone(),
+        arguments: Serve(request.effect),
+    };
+    route(&node.ownership, &*node.peers, node, call, &addressed).await
 }
 
 pub(crate) enum Target {
@@ -250,7 +258,6 @@ fn through_json<T: DeserializeOwned>(value: &impl Serialize) -> T {
 pub(crate) struct PeerClient {
     number: usize,
     links: Links,
-    pub(crate) transport: NodeTransport,
 }
 
 impl PeerClient {
@@ -259,7 +266,6 @@ impl PeerClient {
         Self {
             number,
             links: Links::new(DEATH_AFTER),
-            transport: NodeTransport::new(number),
         }
     }
 
@@ -284,16 +290,16 @@ impl PeerClient {
 
     async fn send(
         &self,
-        to: usize,
+        owner: &Owner,
+        call: &Call<'_>,
         request: Request,
-        elapsed: Duration,
     ) -> Result<Response, ConnectionError> {
-        let uses_transport = network().uses_transport;
-        if uses_transport {
-            self.transport.send(to, request, elapsed).await
-        } else {
-            send(Some(self.number), to, request, elapsed).await
+        if ports::are_open() {
+            return ports::forward(self.number, owner, call, request).await;
         }
+        let to = number_at(owner.address.as_str());
+        let elapsed = call.times.received_at.elapsed();
+        send(Some(self.number), to, request, elapsed).await
     }
 }
 
@@ -318,11 +324,9 @@ impl Peers for PeerClient {
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<C::Output>, PeerError> {
         assert!(!call.routed.is_forwarded(), "a request is forwarded twice");
-        let to = number_at(attempt.owner.address.as_str());
         let request = through_json(&addressed.to);
-        let elapsed = call.times.received_at.elapsed();
         let response = tokio::select! {
-            response = self.send(to, request, elapsed) => response,
+            response = self.send(attempt.owner, call, request) => response,
             error = attempt.give_up => return Err(error),
             () = sleep_until(call.times.remote_deadline) => return Err(PeerError::TimedOut),
         };

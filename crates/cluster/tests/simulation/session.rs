@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use sluice_actors::{
     Assignment, ClaimStatus, EndReason, GroupMembershipOperation, OpenRequest, ReadySession,
     ResumeFrom, SessionEnd, SessionError, SessionRegistry, SessionRegistryError, SessionSnapshot,
+    SnapshotState,
 };
 use sluice_cluster::ownership::{ClusterSessionRegistry, RunningSession, SessionHost};
 use sluice_kafka::{Error, SessionMetadata};
@@ -21,9 +22,11 @@ use sluice_types::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::cluster::TICK;
 use crate::model::model;
 use crate::network::network;
 use crate::requests::Action;
+use crate::script::{Record, Step, is_held, script, wait_while_held};
 use crate::{chance, ms};
 
 /// The number of records in a response.
@@ -51,6 +54,13 @@ pub(crate) fn partition() -> TopicPartition {
 
 fn offsets(offset: i64) -> PartitionMap<Offset> {
     PartitionMap::from_iter([(partition(), Offset::new(offset).unwrap())])
+}
+
+fn assignment() -> Assignment {
+    Assignment {
+        assignment: Partitions::new(),
+        generation: 1,
+    }
 }
 
 fn start_at(offset: i64, source: OverrideSource) -> PartitionMap<StartOverride> {
@@ -85,7 +95,7 @@ impl Host {
 
     fn running(&self) -> Vec<Session> {
         let mut sessions = self.sessions.lock();
-        sessions.retain(|_, session| session.phase() != Phase::Closed);
+        sessions.retain(|_, session| !session.has_exited());
         sessions.values().cloned().collect()
     }
 }
@@ -95,11 +105,16 @@ impl SessionHost for Host {
 
     async fn describe_topics_with_ids(
         &self,
-        _: &[TopicName],
+        topics: &[TopicName],
         _: &KafkaIdentity,
         _: Deadline,
     ) -> Result<KnownTopics, Error> {
-        let counts = BTreeMap::from([(partition().topic, 1)]);
+        let time = script().describe_time;
+        if !time.is_zero() {
+            sleep(time).await;
+        }
+        let mut counts = BTreeMap::from([(partition().topic, 1), ("events".parse().unwrap(), 1)]);
+        counts.retain(|topic, _| topics.contains(topic));
         Ok(KnownTopics::with_partition_counts(&counts))
     }
 
@@ -124,6 +139,9 @@ impl SessionHost for Host {
     fn open(&self, request: OpenRequest, _: Admission) -> Result<Session, SessionError> {
         let has_lease = !self.registry.remaining_lease().is_zero();
         assert!(has_lease, "{} is opened without a lease", request.claim);
+        if let Some(error) = script().open_error.clone() {
+            return Err(error);
+        }
         model().opens(&request.claim, network().firewalled.contains(&self.node));
         let mode = match request.metadata.mode {
             AssignmentMode::Subscribed => Mode::Subscribed,
@@ -137,6 +155,7 @@ impl SessionHost for Host {
             state: Mutex::new(State {
                 phase: Phase::Serving,
                 is_ready: false,
+                has_panicked: false,
                 mode,
                 seek_seq: SeekSeq::NONE,
                 position: 0,
@@ -149,13 +168,14 @@ impl SessionHost for Host {
         if let Some(former) = self.sessions.lock().insert(id, session.clone()) {
             former.set_phase(Phase::Closed);
         }
+        session.record(Step::Open);
         tokio::spawn(session.clone().run());
         Ok(session)
     }
 
     fn get(&self, id: &ConsumerId) -> Option<Session> {
         let session = self.sessions.lock().get(id).cloned();
-        session.filter(|session| session.phase() != Phase::Closed)
+        session.filter(|session| !session.has_exited())
     }
 
     fn claims(&self) -> Vec<Claim> {
@@ -165,8 +185,10 @@ impl SessionHost for Host {
 
     async fn abandon_all(&self, _: Deadline) -> usize {
         for session in self.running() {
+            session.record(Step::Abandon);
             session.set_phase(Phase::Closed);
         }
+        wait_while_held(Step::Abandon).await;
         0
     }
 
@@ -209,6 +231,8 @@ struct State {
     phase: Phase,
     /// Whether the registry has confirmed the claim.
     is_ready: bool,
+    /// Whether its requests fail. After another end, they look for the next epoch.
+    has_panicked: bool,
     mode: Mode,
     seek_seq: SeekSeq,
     /// The offset after the last response that the client has confirmed with its cursor.
@@ -229,7 +253,26 @@ impl Session {
         state.phase = state.phase.max(phase);
     }
 
-    fn end(&self, reason: EndReason) {
+    fn has_exited(&self) -> bool {
+        self.phase() == Phase::Closed && !is_held(Step::Exit)
+    }
+
+    fn record(&self, step: Step) {
+        let claim = self.claim().clone();
+        let node = self.0.node;
+        script().records.push(Record { step, claim, node });
+    }
+
+    pub(crate) fn panic(&self) {
+        self.0.state.lock().has_panicked = true;
+        self.end(EndReason::Panicked);
+    }
+
+    pub(crate) fn end_without_event(&self) {
+        self.set_phase(Phase::Closed);
+    }
+
+    pub(crate) fn end(&self, reason: EndReason) {
         if self.phase() != Phase::Closed {
             self.set_phase(match reason {
                 EndReason::Expired => Phase::Ending,
@@ -249,7 +292,23 @@ impl Session {
         self.phase() != Phase::Closed
     }
 
+    async fn leave_group(&self, deadline: Deadline) -> bool {
+        model().leaves_group(self.claim(), self.0.request.creation_stamp);
+        self.set_phase(Phase::Ending);
+        let leaving = async {
+            wait_while_held(Step::Leave).await;
+            self.reach_kafka().await
+        };
+        let has_left = timeout_at(deadline.instant(), leaving).await == Ok(true);
+        self.set_phase(Phase::Closed);
+        has_left
+    }
+
     async fn run(self) {
+        if script().sessions_panic {
+            return self.panic();
+        }
+        wait_while_held(Step::Join).await;
         if !self.reach_kafka().await {
             return;
         }
@@ -263,7 +322,7 @@ impl Session {
                     Ok(ClaimStatus::Owner(metadata)) => self.start(&metadata),
                     Ok(ClaimStatus::Fenced) => self.end(EndReason::Fenced),
                     Ok(ClaimStatus::Deleted) => {
-                        self.leave(Deadline::after(ms(10_000))).await;
+                        self.leave_group(Deadline::after(ms(10_000))).await;
                     }
                     Err(_) => {}
                 }
@@ -310,6 +369,7 @@ impl Session {
         let is_assigned = state.mode == Mode::Assigned;
         let reason = match state.phase {
             Phase::Moving => return Err(SessionError::HandoverInProgress),
+            Phase::Closed if state.has_panicked => return Err(SessionError::SessionFailed),
             Phase::Ending | Phase::Closed => return Err(SessionError::NotOnThisNode),
             Phase::Serving if !state.is_ready => return Ok(false),
             Phase::Serving if is_assigned && self.0.registry.remaining_lease().is_zero() => {
@@ -361,7 +421,7 @@ impl Session {
         let is_assigned = self.0.state.lock().mode == Mode::Assigned;
         // Only the transport promises that a call does not begin after its repetition.
         if let Action::Seek { offset } = action
-            && network().uses_transport
+            && crate::ports::are_open()
         {
             model().seeks(claim, offset);
         }
@@ -380,6 +440,14 @@ impl Session {
                 }
                 state.sent = state.position + BATCH;
                 return Ok(state.position);
+            }
+            Action::Wait(time) => {
+                let end = Deadline::after(time);
+                while !end.remaining().is_zero() {
+                    sleep(TICK).await;
+                    self.ready(end).await?;
+                }
+                return Ok(claim.epoch.get().cast_signed());
             }
             Action::Commit { offset, write } => {
                 model().applies(write);
@@ -431,30 +499,49 @@ impl RunningSession for Session {
 
     async fn wait_until_ready(
         &self,
-        _: ResumeFrom,
+        from: ResumeFrom,
         deadline: Deadline,
     ) -> Result<ReadySession, SessionError> {
         match self.ready(deadline).await {
             // A subscribe also succeeds if the group has not assigned partitions in time.
-            Ok(()) | Err(SessionError::Kafka(Error::KafkaTimeout)) => Ok(ReadySession {
-                assignment: Assignment {
-                    assignment: Partitions::new(),
-                    generation: 1,
-                },
-                cursor: self.0.request.creation_stamp.get().to_string(),
-            }),
-            Err(error) => Err(error),
+            Ok(()) | Err(SessionError::Kafka(Error::KafkaTimeout)) => {}
+            Err(error) => return Err(error),
         }
+        if let Some(error) = script().join_error.clone() {
+            return Err(error);
+        }
+        if from == ResumeFrom::Committed {
+            self.record(Step::Rewind);
+        }
+        Ok(ReadySession {
+            assignment: assignment(),
+            cursor: self.0.request.creation_stamp.get().to_string(),
+        })
     }
 
     async fn snapshot(&self, _: Deadline) -> Result<SessionSnapshot, SessionError> {
-        unreachable!("no client asks for a description")
+        self.check()?;
+        let request = &self.0.request;
+        Ok(SessionSnapshot {
+            claim: request.claim.clone(),
+            spec: request.spec.clone(),
+            mode: request.metadata.mode.clone(),
+            state: SnapshotState::Running,
+            assignment: assignment(),
+            positions: PartitionMap::new(),
+            committed: PartitionMap::new(),
+            lag: PartitionMap::new(),
+            idle_time: Duration::ZERO,
+            created_at: request.created_at,
+        })
     }
 
     async fn hand_over(&self, deadline: Deadline) -> Result<Option<Handover>, SessionError> {
         self.check()?;
+        self.record(Step::HandOver);
         self.set_phase(Phase::Moving);
         let stopping = async {
+            wait_while_held(Step::HandOver).await;
             let _turn = self.0.turn.lock().await;
             while self.reach_kafka().await && !self.0.state.lock().is_ready {}
         };
@@ -477,6 +564,7 @@ impl RunningSession for Session {
     }
 
     fn resume(&self) {
+        self.record(Step::Resume);
         let mut state = self.0.state.lock();
         if state.phase == Phase::Moving {
             state.phase = Phase::Serving;
@@ -484,6 +572,7 @@ impl RunningSession for Session {
     }
 
     async fn close_keeping_member(&self, _: Deadline) -> bool {
+        self.record(Step::Close);
         self.set_phase(Phase::Closed);
         true
     }
@@ -493,19 +582,22 @@ impl RunningSession for Session {
     }
 
     async fn finish(&self, deadline: Deadline) {
+        self.record(Step::Finish);
+        wait_while_held(Step::Finish).await;
         self.set_phase(Phase::Ending);
-        let _ = timeout_at(deadline.instant(), self.reach_kafka()).await;
+        let has_offsets = self.0.state.lock().is_ready;
+        if has_offsets {
+            let _ = timeout_at(deadline.instant(), self.reach_kafka()).await;
+        }
     }
 
     async fn finish_without_commit(&self, _: Deadline) {
+        self.record(Step::FinishWithoutCommit);
         self.set_phase(Phase::Ending);
     }
 
     async fn leave(&self, deadline: Deadline) -> bool {
-        model().leaves_group(self.claim(), self.0.request.creation_stamp);
-        self.set_phase(Phase::Ending);
-        let has_left = timeout_at(deadline.instant(), self.reach_kafka()).await == Ok(true);
-        self.set_phase(Phase::Closed);
-        has_left
+        self.record(Step::Leave);
+        self.leave_group(deadline).await
     }
 }

@@ -166,6 +166,19 @@ fn a_session_begins_only_on_a_node_that_is_alive_and_does_not_drain() {
 }
 
 #[test]
+fn no_session_begins_on_an_excluded_node() {
+    let mut registry = registry_of(&["a"]);
+    let exclusion = Command::ExcludeNode {
+        node: node("a"),
+        revision: 0,
+        is_excluded: true,
+        at: time(1),
+    };
+    assert_applied(&mut registry, exclusion);
+    assert_refused(&mut registry, create("c", 1), CommandOutcome::NodeNotAlive);
+}
+
+#[test]
 fn a_node_begins_no_more_sessions_than_it_may_have_and_may_be_given_more() {
     let mut registry = registry_of(&["b"]);
     let small = NodeRegistration {

@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -42,9 +42,13 @@ reference: ### generate docs/reference from the code
 test: ### run the tests (Java 17, Maven)
 	$(CARGO) test --workspace --locked
 
+test-costs: ## list the ten integration tests that have used the most CPU time in the last run
+	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
+
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
 	librdkafka balancers stream-clients serializers senders rest-clients runtimes fluent-bit rust-guide
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
+SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
 .PHONY: $(SOAK_PARTS) notices
 
 soak: $(SOAK_PARTS) ### run the long tests, with random faults
@@ -62,8 +66,10 @@ soak-transactions: ## run the long tests of transactions
 soak-others: ## run all other long tests (Go; Debian: haproxy)
 	$(SERIAL_TESTS) --ignored --skip failover:: --skip queues:: --skip transactions::
 
-soak-simulation: ## simulate a cluster with 1,000 seeds
-	SLUICE_SIMULATIONS=1000 $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation
+# The scenarios of the agent and of ownership force their order of events, so a seed changes little in them.
+soak-simulation: ## simulate a cluster with 1,000 seeds, and its forced races with 100
+	SLUICE_SIMULATIONS=1000 $(SIMULATION) --skip ::agent:: --skip ::ownership::
+	SLUICE_SIMULATIONS=100 $(SIMULATION) ::agent:: ::ownership::
 
 soak-faults: ## run each short test of failover with random faults for SLUICE_FAULT_MINUTES, by default 10
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) --include-ignored failover::random_faults --skip random_faults::soak::

@@ -1,5 +1,6 @@
 //! Reads the CPU time, the threads and the memory of a process, such as a node, from `/proc`.
 
+use std::fmt::Display;
 use std::fs;
 use std::ops::Sub;
 use std::time::Duration;
@@ -25,9 +26,13 @@ impl CpuTime {
     /// # Panics
     /// If the process does not exist.
     pub fn of(pid: u32) -> Self {
-        let path = format!("/proc/{pid}/stat");
-        let stat = fs::read_to_string(path).expect("a measured process runs");
-        Self::parse(&stat).expect("the kernel reports CPU times")
+        Self::read(pid).expect("a measured process runs")
+    }
+
+    /// Reads the CPU time of the process or thread that has this folder in `/proc`, if it exists.
+    pub(crate) fn read(folder: impl Display) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{folder}/stat")).ok()?;
+        Self::parse(&stat)
     }
 
     /// Waits for this duration and returns how much CPU time a process such as a node has used

@@ -8,7 +8,8 @@
 //!
 //! To write a test, begin with [`TestTopic::create`], which uses the Kafka and the node that all
 //! tests share. There are examples in `tests/tests/sessions/consume.rs`. A test that breaks
-//! something starts its own [`TestCluster`], or its own broker with [`TestKafka::start`].
+//! something starts its own [`TestCluster`], or its own broker with [`TestKafka::start`]. If a node
+//! only has to lose Kafka, [`TestKafka::shared_with_proxy`] saves the start of a broker.
 //! [`Traffic`] checks that no record is lost meanwhile. Add a new file to the folder of its feature
 //! in `tests/tests/`. The scripts in `tests/checks/` use the harness through the program `harness`.
 //!
@@ -64,6 +65,7 @@ mod seeded_rng;
 mod server;
 mod session;
 mod shared_fixture;
+mod test_cost;
 mod token_issuer;
 mod topic;
 pub mod traffic;

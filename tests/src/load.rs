@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::machine_load::MachineLoad;
+use crate::test_cost;
 
 /// How many nodes of clusters can always run for each processor. One test can always run for each.
 const NODES_PER_PROCESSOR: usize = 3;
@@ -58,11 +59,11 @@ pub(crate) async fn admit_test() {
         // Each test has a thread of its own, so this is dropped when the test ends.
         static ADMITTED: OnceCell<Reservation> = const { OnceCell::new() };
     }
-    // The thread of a test has the test's path as its name.
-    let is_test = thread::current().name().is_some_and(|it| it.contains("::"));
+    let is_test = test_cost::current_test().is_some();
     if !is_test || ADMITTED.with(|admitted| admitted.get().is_some()) {
         return;
     }
+    test_cost::record_test();
     static QUEUE: Mutex<()> = Mutex::const_new(());
     let _first_in_queue = QUEUE.lock().await;
     // A test may start several things at once, and one of them may have been admitted meanwhile.

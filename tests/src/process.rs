@@ -14,7 +14,8 @@ use nix::unistd::Pid;
 use sluice_local_kafka::process as local;
 pub use sluice_local_kafka::process::{read_log, run_command, tail};
 
-use crate::{Error, wait};
+use crate::cpu_time::CpuTime;
+use crate::{Error, test_cost, wait};
 
 /// Controls a child process, such as a broker or a node, whose output goes to a log file. The
 /// process may be running or have ended.
@@ -25,6 +26,8 @@ pub(crate) struct ChildProcess {
     /// Taken from `child`, because `wait` would close it and so trigger the watchdog.
     watchdog_pipe: Option<ChildStdin>,
     status: Option<ExitStatus>,
+    /// As of the last call of [`status`](Self::status).
+    cpu_time: CpuTime,
     log: PathBuf,
 }
 
@@ -51,6 +54,7 @@ impl ChildProcess {
             watchdog_pipe: child.stdin.take(),
             child,
             status: None,
+            cpu_time: CpuTime::default(),
             log: log.to_owned(),
         })
     }
@@ -62,6 +66,8 @@ impl ChildProcess {
     /// Returns the exit status, or `None` while the process runs.
     pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         if self.status.is_none() {
+            // The kernel forgets this time when the exit status is taken.
+            self.cpu_time = CpuTime::read(self.id()).unwrap_or(self.cpu_time);
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
                 self.release_watchdog();
@@ -136,6 +142,7 @@ impl ChildProcess {
 impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
+        test_cost::add_process(self.cpu_time);
     }
 }
 

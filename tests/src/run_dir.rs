@@ -28,7 +28,7 @@ impl RunDir {
     pub fn create(what: &str) -> Result<Self, Error> {
         static SWEEP: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let runs = workspace::target_dir().join("test-runs");
+        let runs = parent_folder();
         SWEEP.call_once(|| remove_old_dirs(&runs));
         let path = runs.join(format!(
             "{}-{}-{}-{what}",
@@ -74,6 +74,11 @@ impl Drop for RunDir {
             let _ = fs::remove_dir_all(&self.path);
         }
     }
+}
+
+/// Returns the folder that contains all [`RunDir`]s.
+pub(crate) fn parent_folder() -> PathBuf {
+    workspace::target_dir().join("test-runs")
 }
 
 /// Removes old folders of ended processes. The lock of an ended process is free.

@@ -8,7 +8,6 @@ use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
 use reqwest::{Certificate, Client};
 use serde_json::{Value, json};
 use sluice_local_kafka::maven;
@@ -70,17 +69,6 @@ impl TestSchemaRegistry {
         static SHARED: OnceCell<TestSchemaRegistry> = OnceCell::const_new();
         let start = async || Self::try_start(Scheme::Http).await;
         match SHARED.get_or_try_init(start).await {
-            Ok(registry) => registry,
-            Err(error) => panic!("{error}"),
-        }
-    }
-
-    /// Starts a registry for one test, which can kill or freeze it.
-    ///
-    /// # Panics
-    /// If it cannot be started. The message says what to do.
-    pub async fn start() -> Self {
-        match Self::try_start(Scheme::Http).await {
             Ok(registry) => registry,
             Err(error) => panic!("{error}"),
         }
@@ -272,22 +260,6 @@ impl TestSchemaRegistry {
         let response = request.json(&json!({"compatibility": "BACKWARD"})).send();
         let response = response.await.expect("the registry responds");
         response.error_for_status().expect("the rule is accepted");
-    }
-
-    /// Kills the registry with SIGKILL. Its schemas are lost, and its port stays reserved.
-    pub fn kill(&self) {
-        self.process().kill();
-    }
-
-    /// Stops all threads of the registry with SIGSTOP. Connections stay open, but no request is
-    /// answered.
-    pub fn freeze(&self) {
-        self.process().signal(Signal::SIGSTOP);
-    }
-
-    /// Continues a frozen registry with SIGCONT.
-    pub fn unfreeze(&self) {
-        self.process().signal(Signal::SIGCONT);
     }
 
     fn process(&self) -> MutexGuard<'_, ChildProcess> {

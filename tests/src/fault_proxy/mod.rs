@@ -137,18 +137,12 @@ impl FaultProxy {
 
     /// Ends all network faults of the proxy. New connections are accepted when this returns.
     pub async fn heal(&self) {
-        self.end_faults();
-        self.wait_until_listening(true).await;
-    }
-
-    /// Ends all network faults like [`heal`](Self::heal), but returns before new connections are
-    /// accepted.
-    pub(crate) fn end_faults(&self) {
         self.change_state(|link_state| {
             link_state.accepts_connections = true;
             link_state.cut_client = None;
             link_state.set_fault(Direction::Both, StreamFault::None);
         });
+        self.wait_until_listening(true).await;
     }
 
     fn set_fault(&self, direction: Direction, fault: StreamFault) {

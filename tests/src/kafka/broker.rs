@@ -14,8 +14,8 @@ use sluice_local_kafka::settings::{self as local_settings, CLUSTER_ID};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
+use super::client_proxy::ClientProxy;
 use super::jars::Jars;
-use super::rewriting_proxy::RewritingProxy;
 use super::settings::{self, Listeners, SharedSettings};
 use crate::fault_proxy::FaultProxy;
 use crate::ports::ReservedPort;
@@ -45,14 +45,12 @@ pub struct Broker {
     listeners: Listeners,
     /// The URL with the keys of a token issuer.
     issuer_keys: Option<String>,
-    /// Clients pass both, in this order.
-    proxies: Option<(FaultProxy, RewritingProxy)>,
+    client_proxy: Option<ClientProxy>,
     /// Stands between this broker and the controller, unless the broker is a controller itself.
     controller_link: Option<FaultProxy>,
     /// Delays the connections of the other brokers to this one.
     _replication_link: Option<FaultProxy>,
     is_cut_off: AtomicBool,
-    is_changed: AtomicBool,
     run: RunDir,
     _ports: Vec<ReservedPort>,
 }
@@ -62,7 +60,7 @@ pub(crate) struct BrokerSetup {
     pub(crate) id: usize,
     pub(crate) listeners: Listeners,
     pub(crate) ports: Vec<ReservedPort>,
-    pub(crate) proxies: Option<(FaultProxy, RewritingProxy)>,
+    pub(crate) client_proxy: Option<ClientProxy>,
     pub(crate) controller_link: Option<FaultProxy>,
     pub(crate) replication_link: Option<FaultProxy>,
     pub(crate) heap_mib: u32,
@@ -84,11 +82,10 @@ impl Broker {
             heap_mib: setup.heap_mib,
             listeners: setup.listeners,
             issuer_keys: common.overrides.get(settings::ISSUER_KEYS).cloned(),
-            proxies: setup.proxies,
+            client_proxy: setup.client_proxy,
             controller_link: setup.controller_link,
             _replication_link: setup.replication_link,
             is_cut_off: AtomicBool::new(false),
-            is_changed: AtomicBool::new(false),
             run,
             _ports: setup.ports,
         };
@@ -169,11 +166,11 @@ impl Broker {
     /// Returns the proxy in front of this broker, if the cluster was built with
     /// [`through_proxy`](super::TestKafkaBuilder::through_proxy).
     pub fn proxy(&self) -> Option<&FaultProxy> {
-        self.proxies.as_ref().map(|(proxy, _)| proxy)
+        self.client_proxy().map(|proxy| &proxy.faults)
     }
 
-    pub(super) fn holding_proxy(&self) -> Option<&RewritingProxy> {
-        self.proxies.as_ref().map(|(_, proxy)| proxy)
+    pub(super) fn client_proxy(&self) -> Option<&ClientProxy> {
+        self.client_proxy.as_ref()
     }
 
     pub(super) async fn cut_controller_link(&self) {
@@ -224,7 +221,6 @@ impl Broker {
     /// Stops all threads of the broker with SIGSTOP. Connections stay open, but no request is
     /// answered. Its controller may fence the broker for a while after it continues.
     pub fn freeze(&self) {
-        self.forbid_reuse();
         self.signal(Signal::SIGSTOP);
     }
 
@@ -247,7 +243,6 @@ impl Broker {
 
     /// Changes a property of the broker. This takes effect at the next start.
     pub(crate) fn set_property(&self, name: &str, value: &str) -> Result<(), Error> {
-        self.forbid_reuse();
         // If a property is in the file twice, Java uses the last one.
         let mut settings = fs::OpenOptions::new();
         settings
@@ -255,24 +250,6 @@ impl Broker {
             .open(self.file(local_settings::SERVER_FILE))
             .and_then(|mut file| writeln!(file, "{name}={value}"))
             .map_err(Error::io("change the broker's settings"))
-    }
-
-    /// Prevents that another test uses the broker after this one.
-    pub(super) fn forbid_reuse(&self) {
-        self.is_changed.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether another test can use the broker after this one.
-    pub(super) fn is_reusable(&self) -> bool {
-        self.is_connected() && !self.is_changed.load(Ordering::Relaxed)
-    }
-
-    /// Continues the broker if it is frozen, and ends the faults of its proxy.
-    pub(super) fn end_faults(&self) {
-        self.unfreeze();
-        if let Some(proxy) = self.proxy() {
-            proxy.end_faults();
-        }
     }
 
     /// Returns whether the broker's process exists. A frozen process counts as running.

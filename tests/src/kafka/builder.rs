@@ -8,11 +8,11 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::broker::{Broker, BrokerSetup};
+use super::client_proxy::ClientProxy;
 use super::jars::{Jars, default_jars, jars_of};
 use super::kafka::TestKafka;
-use super::rewriting_proxy::RewritingProxy;
 use super::settings::{Listeners, ProxiedListener, SharedSettings};
-use super::{class_archive, pool, settings};
+use super::{class_archive, settings};
 use crate::fault_proxy::{Direction, FaultProxy};
 use crate::ports::ReservedPort;
 use crate::{Error, TestTokenIssuer, load};
@@ -21,11 +21,12 @@ use crate::{Error, TestTokenIssuer, load};
 static STARTING: Semaphore = Semaphore::const_new(2);
 
 /// Configures Kafka before its start. Created by [`TestKafka::builder`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 #[must_use = "Kafka is not started before start()"]
 pub struct TestKafkaBuilder {
     version: Option<&'static str>,
     brokers: usize,
+    heap_mib: u32,
     port: Option<u16>,
     initial_rebalance_delay: Duration,
     replication_delay: Option<Duration>,
@@ -41,6 +42,7 @@ impl TestKafkaBuilder {
         Self {
             version: None,
             brokers: 1,
+            heap_mib: 256,
             port: None,
             initial_rebalance_delay: Duration::ZERO,
             replication_delay: None,
@@ -62,6 +64,12 @@ impl TestKafkaBuilder {
     /// replicas, and one broker may fail.
     pub fn brokers(mut self, brokers: usize) -> Self {
         self.brokers = brokers;
+        self
+    }
+
+    /// Sets the largest heap of a single broker. Each of several brokers has a smaller one.
+    pub(super) fn heap_mib(mut self, heap_mib: u32) -> Self {
+        self.heap_mib = heap_mib;
         self
     }
 
@@ -140,33 +148,22 @@ impl TestKafkaBuilder {
     /// If Java or Maven is missing, if a port is in use, or if a broker does not start.
     pub async fn try_start(self) -> Result<TestKafka, Error> {
         load::admit_test().await;
-        let reused = pool::take(&self);
-        pool::end_unused();
-        if let Some(brokers) = reused {
-            return Ok(TestKafka::from_brokers(brokers).reusable_as(self));
-        }
         let _turn = STARTING
             .acquire()
             .await
             .expect("the semaphore is never closed");
         let ports = self.reserve_ports()?;
         if let Some(version) = self.version {
-            // Neither an archive of classes nor the pool pays for a single test.
+            // An archive of classes does not pay for a single test.
             let jars = run_blocking(move || jars_of(version)).await?;
             return self.start_brokers(ports, jars).await;
         }
         let jars = run_blocking(default_jars).await?;
         let jars = class_archive::add_to(jars).await;
-        let kafka = self.start_brokers(ports, jars).await?;
-        // A port that the caller has chosen must be free again when this Kafka ends.
-        Ok(match self.port {
-            Some(_) => kafka,
-            None => kafka.reusable_as(self),
-        })
+        self.start_brokers(ports, jars).await
     }
 
-    /// Starts Kafka like [`try_start`](Self::try_start), with these jars. No other test uses the
-    /// brokers.
+    /// Starts Kafka like [`try_start`](Self::try_start), with these jars.
     pub(super) async fn start_with(self, jars: Jars) -> Result<TestKafka, Error> {
         let ports = self.reserve_ports()?;
         self.start_brokers(ports, jars).await
@@ -203,7 +200,11 @@ impl TestKafkaBuilder {
             zookeeper: jars.needs_zookeeper(),
             overrides: self.properties.clone(),
         };
-        let heap_mib = if self.brokers == 1 { 256 } else { 160 };
+        let heap_mib = if self.brokers == 1 {
+            self.heap_mib
+        } else {
+            160
+        };
         let mut setups = Vec::new();
         for (id, ports) in (1..).zip(ports) {
             let mut setup = ports.into_setup(id, heap_mib).await?;
@@ -275,20 +276,19 @@ impl BrokerPorts {
         };
         let mut ports = vec![self.plain, self.controller];
         ports.extend(self.sasl);
-        let proxies = match self.proxied {
+        let client_proxy = match self.proxied {
             None => None,
             Some((inner, outer)) => {
-                let holding = RewritingProxy::start_transparent(&inner.address())?;
-                let proxy = FaultProxy::start_at(outer, &holding.bootstrap()).await?;
+                let proxy = ClientProxy::for_listener(&inner.address(), outer).await?;
                 ports.push(inner);
-                Some((proxy, holding))
+                Some(proxy)
             }
         };
         Ok(BrokerSetup {
             id,
             listeners,
             ports,
-            proxies,
+            client_proxy,
             controller_link,
             replication_link: None,
             heap_mib,

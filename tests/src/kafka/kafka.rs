@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use std::{env, fmt, mem, thread};
+use std::{env, fmt};
 
 use futures::future::try_join_all;
 use kacrab_protocol::generated::ApiKey;
@@ -17,8 +17,9 @@ use tokio::sync::{OnceCell, watch};
 
 use super::broker::Broker;
 use super::builder::{TestKafkaBuilder, run_blocking};
+use super::client_proxy::ClientProxy;
 use super::held_request::HeldRequest;
-use super::pool;
+use crate::fault_proxy::FaultProxy;
 use crate::{Error, load, wait};
 
 /// Limits how long a request of the harness to Kafka may take.
@@ -30,9 +31,8 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Controls a running Apache Kafka cluster. Each broker is a JVM process.
 ///
 /// Methods that send a request to Kafka return an [`Error`] with a description of the request, so a
-/// test can use `unwrap()`. When this value is dropped, the next test that wants the same Kafka
-/// gets the brokers, unless one was killed or reconfigured. Their data is removed in the end. If
-/// the test fails, their logs are kept and the path is printed.
+/// test can use `unwrap()`. When this value is dropped, its brokers are killed and their data is
+/// removed. If the test fails, their logs are kept and the path is printed.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), sluice_tests::Error> {
@@ -46,13 +46,13 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// ```
 pub struct TestKafka {
     bootstrap: String,
-    /// Empty for an external Kafka.
-    brokers: Vec<Broker>,
-    /// How the brokers were built, if another test can use them later.
-    built_by: Option<TestKafkaBuilder>,
     admin: OnceLock<AdminClient<DefaultClientContext>>,
     /// By the name of their compression.
     producers: Mutex<HashMap<&'static str, watch::Sender<FutureProducer>>>,
+    /// Empty for an external Kafka. Stands after the clients, so that they are dropped first.
+    brokers: Vec<Broker>,
+    /// Set by [`shared_with_proxy`](Self::shared_with_proxy).
+    own_proxy: Option<ClientProxy>,
 }
 
 impl TestKafka {
@@ -68,12 +68,13 @@ impl TestKafka {
         static SHARED: OnceCell<TestKafka> = OnceCell::const_new();
         // Nearly every test comes here.
         load::admit_test().await;
-        pool::end_unused();
         let started = SHARED
             .get_or_try_init(async || match env::var("SLUICE_TEST_KAFKA") {
                 Ok(bootstrap) if !bootstrap.is_empty() => Self::connect(&bootstrap).await,
                 _ => {
                     let builder = Self::builder()
+                        // It keeps the topics of all tests, and 1,000 partitions need 20 MiB.
+                        .heap_mib(512)
                         // Nobody kills this broker, and it must not count as dead on a busy machine.
                         .property("broker.session.timeout.ms", 60_000)
                         // Kafka's default, because the benchmarks use this broker.
@@ -92,6 +93,20 @@ impl TestKafka {
             }
             Err(error) => panic!("{error}"),
         }
+    }
+
+    /// Returns the [shared](Self::shared) Kafka with a [`proxy`](Self::proxy) for this test alone.
+    /// To clients at [`proxied_bootstrap`](Self::proxied_bootstrap), a stalled proxy is like a frozen
+    /// broker, and one that refuses connections is like a dead broker. The Kafka counts as external.
+    ///
+    /// # Panics
+    /// If Kafka or the proxy cannot be started.
+    pub async fn shared_with_proxy() -> Self {
+        let bootstrap = Self::shared().await.bootstrap();
+        let proxy = ClientProxy::for_broker(bootstrap).await;
+        let mut kafka = Self::new(bootstrap.to_owned(), Vec::new());
+        kafka.own_proxy = Some(proxy.expect("a proxy can be started"));
+        kafka
     }
 
     /// Starts a single broker for one test, which can kill, freeze or configure it.
@@ -135,17 +150,11 @@ impl TestKafka {
         Self::new(addresses.join(","), brokers)
     }
 
-    /// Gives the brokers to the next test that uses the same builder, when this value is dropped.
-    pub(super) fn reusable_as(mut self, builder: TestKafkaBuilder) -> Self {
-        self.built_by = Some(builder);
-        self
-    }
-
     fn new(bootstrap: String, brokers: Vec<Broker>) -> Self {
         Self {
             bootstrap,
             brokers,
-            built_by: None,
+            own_proxy: None,
             admin: OnceLock::new(),
             producers: Mutex::default(),
         }
@@ -159,12 +168,31 @@ impl TestKafka {
     /// Returns the addresses of the proxies in front of the brokers.
     ///
     /// # Panics
-    /// If Kafka was not built with [`through_proxy`](TestKafkaBuilder::through_proxy).
-    #[track_caller]
+    /// Unless Kafka is from [`shared_with_proxy`](Self::shared_with_proxy), or was built with
+    /// [`through_proxy`](TestKafkaBuilder::through_proxy).
     pub fn proxied_bootstrap(&self) -> String {
-        let address = |broker: &Broker| broker.proxy().map(|proxy| proxy.address().to_string());
-        self.addresses(address)
-            .expect("this Kafka was built with through_proxy()")
+        let address = |proxy: &FaultProxy| proxy.address().to_string();
+        let addresses: Vec<String> = self.fault_proxies().map(address).collect();
+        addresses.join(",")
+    }
+
+    /// Returns the proxy in front of the first broker.
+    ///
+    /// # Panics
+    /// As [`proxied_bootstrap`](Self::proxied_bootstrap).
+    pub fn proxy(&self) -> &FaultProxy {
+        &self.client_proxies()[0].faults
+    }
+
+    pub(super) fn fault_proxies(&self) -> impl Iterator<Item = &FaultProxy> {
+        self.client_proxies().into_iter().map(|proxy| &proxy.faults)
+    }
+
+    fn client_proxies(&self) -> Vec<&ClientProxy> {
+        let of_brokers = self.brokers.iter().filter_map(Broker::client_proxy);
+        let proxies: Vec<&ClientProxy> = of_brokers.chain(&self.own_proxy).collect();
+        assert!(!proxies.is_empty(), "this Kafka has no proxy");
+        proxies
     }
 
     /// Returns the addresses of the listeners that require a user and a password.
@@ -174,13 +202,12 @@ impl TestKafka {
     #[track_caller]
     pub fn sasl_bootstrap(&self) -> String {
         let address = |broker: &Broker| Some(format!("127.0.0.1:{}", broker.listeners().sasl?));
-        self.addresses(address)
-            .expect("this Kafka was built with sasl()")
-    }
-
-    fn addresses(&self, of: impl Fn(&Broker) -> Option<String>) -> Option<String> {
-        let all: Option<Vec<String>> = self.brokers.iter().map(of).collect();
-        all.filter(|all| !all.is_empty()).map(|all| all.join(","))
+        let addresses: Vec<String> = self.brokers.iter().filter_map(address).collect();
+        assert!(
+            !addresses.is_empty(),
+            "this Kafka was not built with sasl()"
+        );
+        addresses.join(",")
     }
 
     /// Returns librdkafka's settings for a native client: the brokers' addresses and short
@@ -215,13 +242,11 @@ impl TestKafka {
     /// like [`RewritingProxy::hold_request`](super::RewritingProxy::hold_request).
     ///
     /// # Panics
-    /// If Kafka was not built with [`through_proxy`](TestKafkaBuilder::through_proxy).
+    /// As [`proxied_bootstrap`](Self::proxied_bootstrap).
     pub fn hold_request(&self, key: impl Into<Option<ApiKey>>, containing: &str) -> HeldRequest {
         let held = HeldRequest::new(key.into(), containing);
-        for proxy in self.brokers.iter().map(Broker::holding_proxy) {
-            proxy
-                .expect("this Kafka was built with through_proxy()")
-                .arm(&held);
+        for proxy in self.client_proxies() {
+            proxy.holding.arm(&held);
         }
         held
     }
@@ -390,15 +415,6 @@ pub(super) async fn query<T: Send + 'static>(
         asking().map_err(failed)
     })
     .await
-}
-
-impl Drop for TestKafka {
-    fn drop(&mut self) {
-        // After a failed test, the brokers end and their logs are kept.
-        if let Some(built_by) = self.built_by.take().filter(|_| !thread::panicking()) {
-            pool::put(built_by, mem::take(&mut self.brokers));
-        }
-    }
 }
 
 impl fmt::Debug for TestKafka {

@@ -7,7 +7,6 @@
 //! broker.rs         one JVM process: start, kill, freeze, restart
 //! builder.rs        configures and starts Kafka
 //! kafka.rs          all brokers of a Kafka, shared or for one test
-//! pool.rs           keeps brokers for the next test
 //! fake.rs           many imitated brokers in one process, for benchmarks
 //! topics.rs         topics, partitions and their offsets
 //! leaders.rs        moves leaders and coordinators; cuts a broker off from the controller
@@ -22,6 +21,7 @@
 //! raw_produce.rs    writes records that librdkafka cannot write
 //! node_without_kafka.rs  cuts one node off from all brokers
 //! request_log.rs    finds out under which names clients have sent requests
+//! client_proxy.rs   disrupts the connections between a broker and its clients
 //! rewriting_proxy.rs  changes the responses of a broker
 //! produce_frame.rs  reads and changes the Produce requests that pass the proxy
 //! held_request.rs   holds the requests of one connection back, and delivers them later
@@ -32,6 +32,7 @@ mod acl;
 mod broker;
 mod builder;
 mod class_archive;
+mod client_proxy;
 mod fake;
 mod groups;
 mod held_request;
@@ -44,7 +45,6 @@ mod kafka;
 mod leaders;
 mod network_fault;
 mod node_without_kafka;
-mod pool;
 mod produce_frame;
 mod quotas;
 mod raw_produce;

@@ -1,11 +1,10 @@
-//! Cuts the first node of a cluster off from Kafka. It alone uses the listeners that advertise the
-//! brokers' proxies, so all its connections go through them.
+//! Cuts the first node of a cluster off from Kafka. It alone reaches the brokers through their
+//! proxies.
 
 use std::time::Duration;
 
 use reqwest::Method;
 
-use super::broker::Broker;
 use super::kafka::TestKafka;
 use crate::fault_proxy::Direction;
 use crate::{TestCluster, TestClusterBuilder, eventually};
@@ -28,8 +27,8 @@ impl KafkaLoss {
 }
 
 impl TestKafka {
-    /// Returns a cluster for [`cut_first_node`](Self::cut_first_node). This Kafka must have been
-    /// started [with proxies](super::TestKafkaBuilder::through_proxy).
+    /// Returns a cluster for [`cut_first_node`](Self::cut_first_node). This Kafka must have
+    /// [proxies](Self::proxied_bootstrap).
     pub fn cluster_with_proxied_first_node(&self) -> TestClusterBuilder {
         let per_node = vec![self.proxied_bootstrap(), self.bootstrap().to_owned()];
         TestCluster::builder(self.bootstrap()).bootstrap_per_node(per_node)
@@ -41,7 +40,7 @@ impl TestKafka {
     /// # Panics
     /// If the node stays ready.
     pub async fn cut_first_node(&self, cluster: &TestCluster, loss: KafkaLoss) {
-        for proxy in self.brokers().iter().filter_map(Broker::proxy) {
+        for proxy in self.fault_proxies() {
             match loss {
                 KafkaLoss::DroppedPackets => proxy.drop_traffic(Direction::Both),
                 KafkaLoss::RefusedConnections => proxy.refuse_connections().await,
@@ -63,7 +62,7 @@ impl TestKafka {
     /// # Panics
     /// If it does not become ready in time.
     pub async fn reconnect_first_node(&self, cluster: &TestCluster) {
-        for proxy in self.brokers().iter().filter_map(Broker::proxy) {
+        for proxy in self.fault_proxies() {
             proxy.heal().await;
         }
         cluster.wait_until_ready(0).await;

@@ -26,8 +26,6 @@ impl TestKafka {
     /// If Kafka refuses, or for an external Kafka.
     pub async fn log_requests(&self) -> Result<(), Error> {
         for broker in self.managed_brokers("log_requests")? {
-            // The next test does not need this log.
-            broker.forbid_reuse();
             let level = AlterableConfig::default()
                 .with_name(text(LOGGER))
                 .with_value(Some(text("DEBUG")));

@@ -147,7 +147,17 @@ impl RewritingProxy {
         Self::spawn(upstream.to_owned(), |_| Vec::new()).map_err(Error::io("start a proxy"))
     }
 
-    fn spawn(upstream: String, addresses: fn(i32) -> Vec<Rewrite>) -> io::Result<Self> {
+    /// Starts a proxy that clients reach through another one, and gives them that one's `port`.
+    pub(super) fn start_behind(port: u16, upstream: &str) -> Result<Self, Error> {
+        let addresses = |_| {
+            let mut rewrites = advertise(port.into());
+            rewrites.extend(advertise_new_leaders(port.into()));
+            rewrites
+        };
+        Self::spawn(upstream.to_owned(), addresses).map_err(Error::io("start a proxy"))
+    }
+
+    fn spawn(upstream: String, addresses: impl FnOnce(i32) -> Vec<Rewrite>) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
@@ -263,6 +273,22 @@ fn advertise(port: i32) -> Vec<Rewrite> {
         }
     });
     vec![brokers, coordinators]
+}
+
+/// With an error about a partition, a broker can send the address of its leader (KIP-951). A client
+/// that got the real one would escape all faults of the proxy.
+fn advertise_new_leaders(port: i32) -> Vec<Rewrite> {
+    let of_fetch = rewrite(move |response: &mut FetchResponseData| {
+        for leader in &mut response.node_endpoints {
+            leader.port = port;
+        }
+    });
+    let of_produce = rewrite(move |response: &mut ProduceResponseData| {
+        for leader in &mut response.node_endpoints {
+            leader.port = port;
+        }
+    });
+    vec![of_fetch, of_produce]
 }
 
 fn rewrite<A: KafkaResponse>(mut change: impl FnMut(&mut A) + Send + 'static) -> Rewrite {

@@ -128,8 +128,7 @@ pub(crate) fn server_properties(
         common.initial_rebalance_delay_ms.to_string(),
     );
 
-    // By default, an idle controller writes a record every 500 ms. Brokers that wait for the next
-    // test would do this all the time.
+    // By default, an idle controller writes a record every 500 ms, which costs processor time.
     set("metadata.max.idle.interval.ms", "5000".into());
 
     // After a SIGKILL, a broker can join again only when its old session has ended. With the

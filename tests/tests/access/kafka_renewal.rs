@@ -367,16 +367,9 @@ async fn the_user_and_the_password_of_the_node_change_only_when_kafka_accepts_th
 
 #[tokio::test]
 async fn accepted_records_are_written_if_a_password_changes_in_kafka_before_its_file() {
+    // No other test has Kafka users or topics with these names.
     const USERS: [&str; 2] = ["shop", "billing"];
-    let kafka = TestKafka::builder()
-        .sasl()
-        .property("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")
-        .property(
-            "listener.name.sasl.scram-sha-512.sasl.jaas.config",
-            "org.apache.kafka.common.security.scram.ScramLoginModule required;",
-        )
-        .property("allow.everyone.if.no.acl.found", true);
-    let kafka = kafka.start().await;
+    let kafka = kafka_acls::kafka().await;
     let set_password_in_kafka = async |password| {
         let changes = USERS.map(|user| kafka.add_scram_user(user, password));
         try_join_all(changes).await.unwrap();
@@ -408,6 +401,8 @@ async fn accepted_records_are_written_if_a_password_changes_in_kafka_before_its_
     };
     for user in USERS {
         kafka.create_topic(user, 1).await.unwrap();
+        let allowed = kafka.allow(user, &[AclOperation::Write], Resource::Topic(user));
+        allowed.await.unwrap();
         produce(user, 1, &[]).await.expect(200);
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::json;
+use sluice_tests::fault_proxy::{Direction, FaultProxy};
 use sluice_tests::reader::assigned_partitions;
 use sluice_tests::{
     ApiClient, ApiResponse, ApiResult, CursorReader, TestKafka, TestNode, TestNodeBuilder,
@@ -31,6 +32,11 @@ fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
 
 async fn start(kafka: &TestKafka) -> TestNode {
     node_builder(kafka).start().await
+}
+
+async fn start_behind_proxy(kafka: &TestKafka) -> TestNode {
+    let builder = node_builder(kafka).bootstrap(&kafka.proxied_bootstrap());
+    builder.start().await
 }
 
 async fn new_topic(kafka: &TestKafka, partitions: i32) -> String {
@@ -161,13 +167,13 @@ async fn a_member_elsewhere_gets_the_partitions_of_a_node_that_ends() {
 
 #[tokio::test]
 async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_ctrl_c() {
-    let kafka = TestKafka::start().await;
-    let node = start(&kafka).await;
+    let kafka = TestKafka::shared_with_proxy().await;
+    let node = start_behind_proxy(&kafka).await;
     let client = node.client();
     let topic = new_topic(&kafka, 1).await;
     subscribe(&client, &unique("group"), &topic).await;
     // The session cannot end without Kafka, so the node needs a while to stop.
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     node.sigterm();
     eventually(DEADLINE, "the node stops", async || {
         client
@@ -196,23 +202,22 @@ async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_c
     .await;
     let status = node.wait_exit(DEADLINE).await.unwrap();
     assert_eq!(status.code(), Some(130), "{}", node.log());
-    kafka.unfreeze().unwrap();
 }
 
 #[tokio::test]
 async fn a_node_ends_in_time_although_kafka_does_not_respond() {
-    check_exit_without_kafka(|kafka| kafka.freeze().unwrap()).await;
+    check_exit_without_kafka(async |proxy| proxy.stall(Direction::Both)).await;
 }
 
 #[tokio::test]
-#[ignore = "starts brokers of its own: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_node_ends_in_time_although_kafka_is_gone() {
-    check_exit_without_kafka(|kafka| kafka.kill().unwrap()).await;
+    check_exit_without_kafka(async |proxy| proxy.refuse_connections().await).await;
 }
 
-async fn check_exit_without_kafka(stop_kafka: impl Fn(&TestKafka)) {
-    let kafka = TestKafka::start().await;
-    let node = start(&kafka).await;
+async fn check_exit_without_kafka(lose_kafka: impl AsyncFn(&FaultProxy)) {
+    let kafka = TestKafka::shared_with_proxy().await;
+    let node = start_behind_proxy(&kafka).await;
     let client = node.client();
     let topic = new_topic(&kafka, 1).await;
     kafka.fill(&topic, 10, 0).await.unwrap();
@@ -234,7 +239,7 @@ async fn check_exit_without_kafka(stop_kafka: impl Fn(&TestKafka)) {
         .await;
         pending.push(start_long_poll(&client, id).await);
     }
-    stop_kafka(&kafka);
+    lose_kafka(kafka.proxy()).await;
     let stopped = Instant::now();
     node.sigterm();
     for poll in pending {

@@ -248,8 +248,8 @@ async fn a_fenced_consumer_returns_an_error() {
 
 #[tokio::test]
 async fn a_commit_whose_response_was_lost_is_not_reported_as_failed() {
-    let kafka = TestKafka::builder().through_proxy().start().await;
-    let proxy = kafka.brokers()[0].proxy().expect("the broker has a proxy");
+    let kafka = TestKafka::shared_with_proxy().await;
+    let proxy = kafka.proxy();
     let topic = topic(&kafka, 1).await;
     let group = unique("group");
     produce(&kafka, &topic, 0, 0..3).await;

@@ -68,8 +68,8 @@ async fn a_topic_that_is_created_again_during_the_join_is_read_from_its_beginnin
 async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails() {
     /// Longer than the consumer waits for the number of partitions.
     const OUTAGE: Duration = Duration::from_secs(4);
-    let kafka = TestKafka::builder().through_proxy().start().await;
-    let proxy = kafka.brokers()[0].proxy().expect("the broker has a proxy");
+    let kafka = TestKafka::shared_with_proxy().await;
+    let proxy = kafka.proxy();
     let topic = topic(&kafka, 1).await;
     produce(&kafka, &topic, 0, 0..5).await;
     let builder = consumer_of(&kafka, &topic).bootstrap_servers(kafka.proxied_bootstrap());

@@ -133,7 +133,7 @@ async fn the_others_do_the_work_of_a_node_without_kafka_until_it_is_back() {
 
 #[tokio::test]
 async fn a_node_that_can_only_use_its_open_connections_is_excluded() {
-    let kafka = TestKafka::builder().through_proxy().start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let cluster = kafka.cluster_with_proxied_first_node().start().await;
     let node = cluster.node(0);
     node.wait_for_log("kafka is reachable").await;

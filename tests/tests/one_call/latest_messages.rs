@@ -153,9 +153,8 @@ async fn an_empty_topic_has_no_messages() {
 
 #[tokio::test]
 async fn reading_the_latest_messages_joins_no_group() {
-    // No other test uses this Kafka now. But earlier ones may have left their groups.
+    // The test lists all groups, so it needs its own Kafka.
     let kafka = TestKafka::start().await;
-    let earlier = kafka.groups().await.unwrap();
     let node = sluice_tests::TestNode::builder()
         .kafka(&kafka)
         .start()
@@ -168,9 +167,7 @@ async fn reading_the_latest_messages_joins_no_group() {
             50
         );
     }
-    let mut groups = kafka.groups().await.unwrap();
-    groups.retain(|group| !earlier.contains(group));
-    assert_eq!(groups, Vec::<String>::new());
+    assert_eq!(kafka.groups().await.unwrap(), Vec::<String>::new());
 }
 
 #[tokio::test]

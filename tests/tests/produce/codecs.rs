@@ -2,22 +2,23 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{TestKafka, TestNode};
+use sluice_tests::TestNode;
 
+use crate::access::kafka_acls;
 use crate::produce::{create_topic, read_all};
 
 #[tokio::test]
 async fn each_codec_is_what_the_broker_stores_and_what_readers_understand() {
-    // This test reads the broker's disk, so it needs its own Kafka.
-    let kafka = TestKafka::start().await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    // This test reads the broker's disk, and the Kafka of most tests can be an external one.
+    let kafka = kafka_acls::kafka().await;
+    let node = TestNode::builder().kafka(kafka).start().await;
     let client = node.client();
     // These records can be compressed. A batch that would not get smaller is sent uncompressed.
     let records: Vec<Value> = (0..50)
         .map(|n| json!({"value": format!("{n} {}", "sluice ".repeat(100))}))
         .collect();
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
-        let topic = create_topic(&kafka, 1).await;
+        let topic = create_topic(kafka, 1).await;
         let query = [("compression", codec)];
         let response = client
             .produce(&topic, &query, json!({"records": records}))
@@ -29,11 +30,11 @@ async fn each_codec_is_what_the_broker_stores_and_what_readers_understand() {
             stored.iter().all(|stored| *stored == codec),
             "{codec}: {stored:?}"
         );
-        for (record, sent) in read_all(&kafka, &topic).await.iter().zip(&records) {
+        for (record, sent) in read_all(kafka, &topic).await.iter().zip(&records) {
             assert_eq!(record.text(), sent["value"].to_string());
         }
     }
-    let default = create_topic(&kafka, 1).await;
+    let default = create_topic(kafka, 1).await;
     let body = json!({"records": records});
     client.produce(&default, &[], body).await.expect(200);
     assert!(
@@ -44,11 +45,11 @@ async fn each_codec_is_what_the_broker_stores_and_what_readers_understand() {
             .all(|codec| *codec == "none")
     );
 
-    let node = TestNode::builder().kafka(&kafka);
+    let node = TestNode::builder().kafka(kafka);
     let node = node.env("SLUICE_KAFKA__PRODUCER__COMPRESSION_TYPE", "lz4");
     let node = node.start().await;
     let value = "a".repeat(1_000);
-    let topic = create_topic(&kafka, 1).await;
+    let topic = create_topic(kafka, 1).await;
     let one_record = json!({"records": [{"value": value}]});
     let with_topic = json!({"topic": topic, "value": value});
     let produce = format!("/api/topics/{topic}/produce");

@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde_json::json;
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{TestKafka, TestNode, eventually};
 use tokio::task::JoinSet;
@@ -23,9 +24,9 @@ async fn metric(node: &TestNode, name: &str) -> Option<f64> {
 
 #[tokio::test]
 async fn a_flood_is_refused_at_once_and_takes_no_more_memory_than_it_may() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let node = TestNode::builder()
-        .kafka(&kafka)
+        .bootstrap(&kafka.proxied_bootstrap())
         .env("SLUICE_LIMITS__BODY_BYTES", MIB)
         .env("SLUICE_LIMITS__PRODUCE_RECORDS", 10)
         .env("SLUICE_LIMITS__PRODUCE_BUFFER_BYTES", 13 * MIB)
@@ -39,7 +40,7 @@ async fn a_flood_is_refused_at_once_and_takes_no_more_memory_than_it_may() {
     client.produce(&topic, &[], &small).await.expect(200);
 
     let before = node.rss_bytes();
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     // The body is created only once, so that the test itself takes little time.
     let large = json!({"records": [{"value": "x".repeat(900 * 1024)}]}).to_string();
     let path = format!("/api/topics/{topic}/produce");
@@ -72,7 +73,7 @@ async fn a_flood_is_refused_at_once_and_takes_no_more_memory_than_it_may() {
     let grown = node.rss_bytes().saturating_sub(before);
     assert!(grown < 110 * MIB as u64, "{grown} bytes more");
 
-    kafka.unfreeze().unwrap();
+    kafka.proxy().heal().await;
     let mut written = 1;
     while let Some(done) = flood.join_next().await {
         let (reply, _) = done.unwrap();

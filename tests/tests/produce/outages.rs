@@ -234,15 +234,16 @@ async fn a_node_that_is_killed_loses_nothing_that_it_has_acknowledged() {
 
 #[tokio::test]
 async fn accepted_records_are_written_before_sigterm_ends_the_node() {
-    let kafka = TestKafka::start().await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let client = node.client();
     let topic = create_topic(&kafka, 1).await;
     client
         .produce(&topic, &[], json!({"records": [{"value": 0}]}))
         .await
         .expect(200);
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     let requests: Vec<_> = (1..=5)
         .map(|n| {
             let client = client.clone();
@@ -254,7 +255,7 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
     wait_until_queued(&node, 10).await;
     node.sigterm();
     node.wait_for_log("draining").await;
-    kafka.unfreeze().unwrap();
+    kafka.proxy().heal().await;
     for request in requests {
         // The record must be written even if the node has not waited for this connection.
         drop(request.await.unwrap());
@@ -266,15 +267,16 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
 
 #[tokio::test]
 async fn without_kafka_records_are_reported_as_not_written_and_stay_so() {
-    let kafka = TestKafka::start().await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let client = node.client();
     let topic = create_topic(&kafka, 1).await;
     let never_seen = crate::produce::create_topic(&kafka, 1).await;
     produce_within(&client, &topic, 30_000, &["first"])
         .await
         .expect(200);
-    kafka.kill().unwrap();
+    kafka.proxy().refuse_connections().await;
 
     // Records are sent only when the topic was found in Kafka.
     let began = Instant::now();
@@ -289,7 +291,7 @@ async fn without_kafka_records_are_reported_as_not_written_and_stay_so() {
     let unsent = unsent.expect_problem(504, "kafka_timeout");
     assert!(began.elapsed() < Duration::from_secs(2) + TIME_TOLERANCE);
     assert_eq!(error_codes(&unsent), [Some("kafka_timeout"); 2]);
-    kafka.restart().await.unwrap();
+    kafka.proxy().heal().await;
     // After a long outage, the node refuses records until a broker has responded to it.
     eventually(DEADLINE, "a record is written", async || {
         produce_within(&client, &topic, 30_000, &["last"])
@@ -308,7 +310,7 @@ async fn without_kafka_records_are_reported_as_not_written_and_stay_so() {
 
 #[tokio::test]
 async fn a_broker_that_is_back_in_time_costs_only_time() {
-    let kafka = TestKafka::builder().through_proxy().start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
     let node = node.start().await;
     let client = node.client();
@@ -317,7 +319,7 @@ async fn a_broker_that_is_back_in_time_costs_only_time() {
         .await
         .expect(200);
     // As while it restarts, but not for longer than the node needs to accept the records.
-    let broker = kafka.brokers()[0].proxy().unwrap();
+    let broker = kafka.proxy();
     broker.refuse_connections().await;
     let comes_back = async {
         wait_until_queued(&node, 2).await;
@@ -334,7 +336,7 @@ async fn a_broker_that_is_back_in_time_costs_only_time() {
 
 #[tokio::test]
 async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
-    let kafka = TestKafka::builder().through_proxy().start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
     let node = node.start().await;
     let topic = create_topic(&kafka, 1).await;
@@ -346,7 +348,7 @@ async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
     };
     write().await.unwrap().expect(200);
 
-    let link = kafka.brokers()[0].proxy().unwrap();
+    let link = kafka.proxy();
     link.stall(Direction::ToClient);
     let sent = write();
     eventually(DEADLINE, "a batch is unacknowledged", async || {

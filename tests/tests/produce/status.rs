@@ -3,6 +3,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::ports::ReservedPort;
 use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, eventually, unique};
 
@@ -129,10 +130,10 @@ async fn an_id_that_nobody_was_given_is_not_found() {
 
 #[tokio::test]
 async fn a_request_is_pending_while_kafka_is_frozen_and_results_have_a_limit() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     // This is enough for about 200 small requests of a few hundred bytes each.
     let node = TestNode::builder()
-        .kafka(&kafka)
+        .bootstrap(&kafka.proxied_bootstrap())
         .env("SLUICE_LIMITS__ASYNC_RESULT_BYTES", "64KiB")
         .start()
         .await;
@@ -142,7 +143,7 @@ async fn a_request_is_pending_while_kafka_is_frozen_and_results_have_a_limit() {
         .produce(&topic, &[], three_records())
         .await
         .expect(200);
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     let mut taken = Vec::new();
     let refused = loop {
         let reply = client.produce(&topic, &[ASYNC], three_records()).await;
@@ -156,7 +157,7 @@ async fn a_request_is_pending_while_kafka_is_frozen_and_results_have_a_limit() {
     assert!(taken.len() > 50, "{}", taken.len());
     let reported = status(&client, &taken[0]).await.expect(200);
     assert_eq!(reported["status"], "pending");
-    kafka.unfreeze().unwrap();
+    kafka.proxy().heal().await;
     for id in [&taken[0], &taken[taken.len() - 1]] {
         assert_eq!(wait_until_ended(&client, id).await["status"], "completed");
     }

@@ -28,8 +28,14 @@ pub(crate) const PASSWORD: &str = "alice-secret";
 /// Returns the Kafka that these tests share. `alice` may do only what a test has allowed.
 pub(crate) async fn kafka() -> &'static TestKafka {
     static KAFKA: SharedFixture<TestKafka> = SharedFixture::empty();
-    let start = async || TestKafka::builder().sasl().start().await;
-    KAFKA.get_or_init(start).await
+    let builder = TestKafka::builder()
+        .sasl()
+        .property("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")
+        .property(
+            "listener.name.sasl.scram-sha-512.sasl.jaas.config",
+            "org.apache.kafka.common.security.scram.ScramLoginModule required;",
+        );
+    KAFKA.get_or_init(async || builder.start().await).await
 }
 
 /// Returns a builder for a node that logs in as `alice` and logs at the level `trace`.

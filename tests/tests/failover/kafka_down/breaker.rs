@@ -9,7 +9,7 @@ use sluice_tests::{
 use tokio::time::Instant;
 
 use crate::failover::kafka_down::{
-    DEADLINE, OutageReader, TIME_TOLERANCE, assert_retry_after, create_topic, fill_after_restart,
+    DEADLINE, OutageReader, TIME_TOLERANCE, assert_retry_after, create_topic,
 };
 
 /// Waits until a node refuses requests that need Kafka, or serves them again.
@@ -64,15 +64,16 @@ async fn check_all_refused(reader: &OutageReader, group: &str) {
 
 #[tokio::test]
 async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one_responds() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let topic = create_topic(&kafka, 20).await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let group = unique("g");
     let mut reader = OutageReader::subscribe(&node, &group, &topic).await;
     reader.read_to(5).await;
     // From now on, the node knows the topic, and would queue records for it.
     produce(&node.client(), &topic, false).await.expect(200);
-    kafka.kill().unwrap();
+    kafka.proxy().refuse_connections().await;
     wait_for_breaker(&node, true).await;
 
     let begun = Instant::now();
@@ -86,10 +87,10 @@ async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one
     let session = reader.client.describe(&reader.id).await.expect(200);
     assert_eq!(session["assignment"], json!({&topic: [0]}));
 
-    kafka.restart().await.unwrap();
+    kafka.proxy().heal().await;
     wait_for_breaker(&node, false).await;
     produce(&node.client(), &topic, false).await.expect(200);
-    fill_after_restart(&kafka, &topic, 8).await;
+    kafka.fill(&topic, 8, 10).await.unwrap();
     reader.read_to(30).await;
     reader.check_complete(30);
     node.wait_for_log("are served again").await;
@@ -101,13 +102,13 @@ async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one
 
 #[tokio::test]
 async fn a_request_that_comes_soon_after_the_loss_of_the_broker_waits_for_it() {
-    let kafka = TestKafka::builder().through_proxy().start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let topic = create_topic(&kafka, 0).await;
     let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
     let node = node.start().await;
     let client = node.client();
     produce(&client, &topic, false).await.expect(200);
-    let broker = kafka.brokers()[0].proxy().unwrap();
+    let broker = kafka.proxy();
     broker.refuse_connections().await;
     node.wait_for_log("kafka cannot be reached").await;
     let comes_back = async {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, eventually, unique};
 use tokio::time::Instant;
 
@@ -59,19 +60,20 @@ async fn no_request_exceeds_its_deadline_and_all_work_when_the_broker_continues(
 
 #[tokio::test]
 async fn a_seek_that_kafka_does_not_confirm_has_changed_nothing() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let topic = create_topic(&kafka, 30).await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let mut reader = OutageReader::subscribe(&node, &unique("g"), &topic).await;
     reader.read_to(10).await;
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     for target in [json!("latest"), json!(3)] {
         let begun = Instant::now();
         let refused = reader.seek(target, 1_500).await;
         refused.expect_problem(504, "kafka_timeout");
         assert!(begun.elapsed() < HALF_DEFAULT_DEADLINE);
     }
-    kafka.unfreeze().unwrap();
+    kafka.proxy().heal().await;
     assert_eq!(reader.position().await, 10);
     reader.read_to(30).await;
     reader.check_complete(30);
@@ -98,14 +100,15 @@ async fn a_poll_of_a_frozen_kafka_ends_as_unavailable_and_the_session_goes_on() 
 
 #[tokio::test]
 async fn a_delete_waits_for_no_broker() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let topic = create_topic(&kafka, 1).await;
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let client = node.client();
     let id = unique("c");
     let body = json!({"group_id": unique("g"), "topics": [topic], "consumer_id": id});
     client.subscribe(&body).await.expect(200);
-    kafka.freeze().unwrap();
+    kafka.proxy().stall(Direction::Both);
     let begun = Instant::now();
     client.delete(&id).await.expect(204);
     assert!(begun.elapsed() < Duration::from_secs(5) + TIME_TOLERANCE);
@@ -116,7 +119,7 @@ async fn a_delete_waits_for_no_broker() {
     // Kafka still has the old member. A new member with the same id would fence it.
     let early = post_within(&client, "/api/consumers/subscribe", body.clone(), 1_500).await;
     assert_retry_after(&early.expect_problem(503, "owner_unavailable"));
-    kafka.unfreeze().unwrap();
+    kafka.proxy().heal().await;
     eventually(DEADLINE, "the id works again", async || {
         client.subscribe(&body).await.status() == Some(200)
     })

@@ -16,10 +16,11 @@ use crate::failover::kafka_down::{
 
 #[tokio::test]
 async fn a_node_starts_without_kafka_and_works_when_it_comes() {
-    let kafka = TestKafka::start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let topic = create_topic(&kafka, 10).await;
-    kafka.kill().unwrap();
-    let node = TestNode::builder().kafka(&kafka).start().await;
+    kafka.proxy().refuse_connections().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
     let client = node.client();
     client.call(Method::GET, "/livez", ()).await.expect(200);
     assert_eq!(kafka_status(&client).await, "degraded");
@@ -39,7 +40,7 @@ async fn a_node_starts_without_kafka_and_works_when_it_comes() {
     let session = client.describe(&id).await;
     session.expect_problem(404, "consumer_not_found");
 
-    kafka.restart().await.unwrap();
+    kafka.proxy().heal().await;
     eventually(DEADLINE, "the node reaches kafka", async || {
         client.subscribe(&body).await.status() == Some(200)
     })

@@ -6,7 +6,8 @@
 //! network.rs  the connections between node and broker break, stall, or lose data
 //! breaker.rs  requests that are refused at once, because no broker has responded for some time
 //! ```
-//! Each test has its own Kafka to disrupt, which keeps its data.
+//! A test in which the broker itself has to recover has its own Kafka. For others, a proxy in front of
+//! the shared one can imitate a dead or frozen broker.
 
 mod breaker;
 mod frozen;

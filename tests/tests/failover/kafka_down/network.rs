@@ -1,7 +1,7 @@
 //! Tests connections between the node and its broker that break, stall, or lose data.
 
 use serde_json::json;
-use sluice_tests::fault_proxy::{Direction, FaultProxy};
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{TestKafka, TestNode, eventually, unique};
 use tokio::time::Instant;
@@ -10,18 +10,14 @@ use crate::failover::kafka_down::{
     DEADLINE, HALF_DEFAULT_DEADLINE, OutageReader, assert_retry_after, create_topic,
 };
 
-/// Starts a Kafka behind a proxy, and a node that reaches it only through the proxy.
+/// Starts a node that reaches Kafka only through a proxy.
 async fn start() -> (TestKafka, TestNode) {
-    let kafka = TestKafka::builder().through_proxy().start().await;
+    let kafka = TestKafka::shared_with_proxy().await;
     let node = TestNode::builder()
         .bootstrap(&kafka.proxied_bootstrap())
         .start()
         .await;
     (kafka, node)
-}
-
-fn proxy(kafka: &TestKafka) -> &FaultProxy {
-    kafka.brokers()[0].proxy().expect("the broker has a proxy")
 }
 
 #[tokio::test]
@@ -34,10 +30,10 @@ async fn broken_connections_are_made_again_without_an_error() {
     for round in 1..=5 {
         let cut = async {
             eventually(DEADLINE, "the node is connected", async || {
-                proxy(&kafka).connection_count() > 0
+                kafka.proxy().connection_count() > 0
             })
             .await;
-            proxy(&kafka).reset_connections();
+            kafka.proxy().reset_connections();
             kafka
                 .produce(&topic, [TestRecord::value("x")])
                 .await
@@ -58,11 +54,11 @@ async fn refused_connections_to_kafka_are_reported_until_they_work_again() {
     let topic = create_topic(&kafka, 20).await;
     let mut reader = OutageReader::subscribe(&node, &unique("g"), &topic).await;
     reader.read_to(20).await;
-    proxy(&kafka).refuse_connections().await;
+    kafka.proxy().refuse_connections().await;
     kafka.fill(&topic, 20, 10).await.unwrap();
     let refused = reader.poll_until_unavailable(500).await;
     assert_retry_after(&refused);
-    proxy(&kafka).heal().await;
+    kafka.proxy().heal().await;
     reader.read_to(40).await;
     reader.check_complete(40);
 }
@@ -74,12 +70,12 @@ async fn a_stalled_network_leaves_a_commit_unknown_and_a_repetition_settles_it()
     let group = unique("g");
     let mut reader = OutageReader::subscribe(&node, &group, &topic).await;
     reader.read_to(20).await;
-    proxy(&kafka).stall(Direction::Both);
+    kafka.proxy().stall(Direction::Both);
     let begun = Instant::now();
     let refused = reader.commit(12, 1_500).await;
     refused.expect_problem(504, "outcome_unknown");
     assert!(begun.elapsed() < HALF_DEFAULT_DEADLINE);
-    proxy(&kafka).heal().await;
+    kafka.proxy().heal().await;
     eventually(DEADLINE, "the commit succeeds", async || {
         reader.commit(12, 30_000).await.status() == Some(200)
     })
@@ -97,7 +93,7 @@ async fn a_lost_acknowledgement_is_not_taken_for_a_failure() {
     let group = unique("g");
     let mut reader = OutageReader::subscribe(&node, &group, &topic).await;
     reader.read_to(20).await;
-    proxy(&kafka).drop_traffic(Direction::ToClient);
+    kafka.proxy().drop_traffic(Direction::ToClient);
     let refused = reader.commit(20, 3_000).await;
     refused.expect_problem(504, "outcome_unknown");
     // The outcome was unknown. In this case, the broker has received the commit.
@@ -106,7 +102,7 @@ async fn a_lost_acknowledgement_is_not_taken_for_a_failure() {
         committed.get(&0) == Some(&20)
     })
     .await;
-    proxy(&kafka).heal().await;
+    kafka.proxy().heal().await;
     eventually(DEADLINE, "a repeated commit succeeds", async || {
         reader.commit(20, 30_000).await.status() == Some(200)
     })

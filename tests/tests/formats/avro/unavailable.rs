@@ -109,14 +109,9 @@ async fn the_latest_version_goes_on_when_it_cannot_be_asked_for_again() {
 
 #[tokio::test]
 async fn a_deadline_is_kept_while_the_registry_is_silent() {
-    let registry = TestSchemaRegistry::start().await;
-    let node = node_builder(&registry.url()).await;
-    let node = node
-        .env("SLUICE_SCHEMA_REGISTRY__TIMEOUT", "25s")
-        .start()
-        .await;
+    let (node, proxy) = node_behind_proxy("25s").await;
     let topic = AvroTopic::create_for(node.client()).await;
-    registry.freeze();
+    proxy.stall(Direction::Both);
     let path = format!("/api/topics/{}/produce?value.format=avro", topic.name);
     let request = topic
         .client
@@ -131,10 +126,8 @@ async fn a_deadline_is_kept_while_the_registry_is_silent() {
         "{:?}",
         began.elapsed()
     );
-    registry.unfreeze();
-    let id = registry
-        .register(&format!("{}-value", topic.name), &note_schema())
-        .await;
+    let id = topic.register_value_schema(&note_schema()).await;
+    proxy.heal().await;
     // This request may share the failed lookup of the earlier one.
     eventually(DEADLINE, "the record is written", async || {
         let written = topic
@@ -143,7 +136,7 @@ async fn a_deadline_is_kept_while_the_registry_is_silent() {
         written.status() == Some(200)
     })
     .await;
-    registry.kill();
+    proxy.refuse_connections().await;
     let other = topic
         .write_avro("&value.schema=nobody", &json!([{"value": 1}]))
         .await;

@@ -356,7 +356,7 @@ impl Client {
 
     pub(super) fn unexpected(&self, error: &serde_json::Error) -> Failure {
         self.unavailable(format!(
-            "this is not the response of an admin port: {error}"
+            "this is not an admin port, or its node is newer than this program: {error}"
         ))
     }
 

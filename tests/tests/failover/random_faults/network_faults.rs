@@ -9,7 +9,7 @@ use sluice_tests::{TestCluster, TestKafka, Traffic};
 use super::node_faults::{self, NodeFault};
 use super::{
     LONG_FAULT, SHORT_FAULT, errors_of_any_fault, log_fault, post_node_action, run_random_faults,
-    run_traffic_for,
+    run_random_faults_on, run_traffic_for,
 };
 
 /// Cuts off the leader of the topics, but not the coordinators. Sessions read from the new leader,
@@ -94,7 +94,10 @@ async fn late_requests_of_a_group_lose_no_record_while_a_member_comes_and_goes()
         ApiKey::LeaveGroup,
         ApiKey::OffsetCommit,
     ];
-    run_random_faults(
+    // Every node uses the proxy, because the one with the fewest sessions can get all visitors.
+    let cluster = TestCluster::builder(&kafka.proxied_bootstrap());
+    run_random_faults_on(
+        cluster,
         &kafka,
         &allowed_errors,
         |rng| vec![rng.fork()],

@@ -44,7 +44,9 @@ impl FollowedTraffic {
         cluster.wait_until_all_ready().await;
         let handovers = || cluster.log_lines_with(LOG_MESSAGE).len();
         let earlier_handovers = handovers();
+        let mut poll_rates = Vec::new();
         for _ in 0..ATTEMPTS {
+            let earlier_polls = self.total_polls();
             let chosen = self.connect_to_other_nodes(cluster).await;
             let end = Instant::now() + ATTEMPT_TIME;
             while Instant::now() < end {
@@ -56,8 +58,18 @@ impl FollowedTraffic {
                     return;
                 }
             }
+            let polls_per_member = (self.total_polls() - earlier_polls) / self.0.ids.len();
+            poll_rates.push(polls_per_member as u64 / ATTEMPT_TIME.as_secs());
         }
-        panic!("none of {:?} has followed its client", self.0.ids);
+        panic!(
+            "none of {:?} has followed its client. A session needs 10 requests a second for that, \
+             and in the attempts each was polled about {poll_rates:?} times a second",
+            self.0.ids
+        );
+    }
+
+    fn total_polls(&self) -> usize {
+        self.0.checker.poll_counts().values().sum()
     }
 
     /// Chooses the nodes with the fewest sessions, because full ones get no more. Returns the node

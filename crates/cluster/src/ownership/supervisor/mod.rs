@@ -327,14 +327,14 @@ impl Supervisor {
         self.child(session, now).checked_rights = check;
     }
 
-    /// Returns up to `max` sessions without active requests, starting with those that have been
-    /// idle the longest.
+    /// Returns up to `max` sessions, starting with the one whose last request ended longest ago.
+    ///
+    /// A session with a waiting poll counts as idle. A quiet consumer nearly always has one, so
+    /// otherwise only busy sessions would be found between two requests, and they would be moved
+    /// away from their clients.
     pub(super) fn longest_idle(&self, max: usize) -> Vec<ConsumerId> {
-        let idle = self
-            .children
-            .iter()
-            .filter(|(_, child)| child.active_requests == 0);
-        let mut idle: Vec<_> = idle
+        let children = self.children.iter();
+        let mut idle: Vec<_> = children
             .map(|(id, child)| (child.last_request_at, id))
             .collect();
         idle.sort_unstable();

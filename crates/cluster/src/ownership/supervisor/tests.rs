@@ -132,6 +132,20 @@ async fn a_client_that_waits_is_not_silent_until_its_last_request_ends() {
     assert_eq!(supervisor.directive(&session, silent), Directive::Expire);
 }
 
+#[test]
+fn a_session_with_a_waiting_poll_is_moved_before_a_busy_one() {
+    let began = Instant::now();
+    let mut supervisor = Supervisor::default();
+    let quiet = session();
+    let mut busy = session();
+    Arc::make_mut(&mut busy).id = "busy".parse().unwrap();
+    supervisor.begin_request(&quiet, began);
+    supervisor.begin_request(&busy, began);
+    supervisor.end_request(&busy, began + Duration::from_secs(1));
+    let expected = [quiet.id.clone(), busy.id.clone()];
+    assert_eq!(supervisor.longest_idle(2), expected);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_incarnation_does_not_inherit_failures() {
     let now = Instant::now();

@@ -24,6 +24,9 @@ pub(crate) struct Poll {
 
 impl Poll {
     pub(crate) fn time_limit(&self) -> TimeLimit {
+        if self.commit {
+            return TimeLimit::CommittingPoll { wait: self.wait };
+        }
         TimeLimit::Poll {
             wait: self.wait,
             join: Duration::ZERO,

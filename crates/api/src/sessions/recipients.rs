@@ -32,7 +32,7 @@ impl Recipient for ToSession {
         node: &Services,
         call: &mut Call<'_>,
     ) -> Result<Located<Self::Target>, CallError> {
-        let deadline = call.times.wait_deadline;
+        let deadline = call.times.owner_deadline;
         let finding = node
             .ownership
             .find_session(&self.0, deadline, &mut call.routed);

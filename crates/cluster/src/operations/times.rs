@@ -70,6 +70,12 @@ pub enum TimeLimit {
         /// How much longer it can take until the session has joined its group.
         join: Duration,
     },
+    /// The same for a poll that commits first. An empty response would confirm the commit, so it
+    /// waits for an owner as long as a write does.
+    CommittingPoll {
+        /// How long the poll waits for records.
+        wait: Duration,
+    },
 }
 
 /// The time limits of a request. Each wait in the code ends at one of them, or earlier.
@@ -86,9 +92,9 @@ pub enum TimeLimit {
 ///                                  10 % before    5 %              2.5 %            0
 ///                                  max. 1 s       200 ms           100 ms
 /// ```
-/// So the error of the innermost wait arrives before the next one gives up. A request that is not a
-/// poll waits for an owner until `work_deadline`. The entry node and the owner compute the same
-/// limits, because the entry node sends the time that has passed.
+/// So the error of the innermost wait arrives before the next one gives up. A poll that commits, and
+/// a request that is not a poll, wait for an owner until `work_deadline`. The entry node and the owner
+/// compute the same limits, because the entry node sends the time that has passed.
 ///
 /// The steps of a subscribe end another 10 % (max. 250 ms) before `work_deadline`.
 ///
@@ -106,8 +112,10 @@ pub struct RequestTimes {
     pub received_at: Instant,
     /// The time that the client allows, if it has lowered it.
     pub requested: Option<Duration>,
-    /// Until when a poll waits for records, and any request for a session without an owner.
+    /// Until when a poll waits for records.
     pub wait_deadline: Deadline,
+    /// Until when a request waits for a session without an owner.
+    pub owner_deadline: Deadline,
     /// When a poll has waited as long as its client asked, not counting the time of joining.
     pub wait_end: Instant,
     /// How much further `wait_end` can be postponed while the session joins its group.
@@ -127,6 +135,7 @@ impl RequestTimes {
         let (longest, wait, join) = match limit {
             TimeLimit::Default => (DEFAULT_TIMEOUT, None, Duration::ZERO),
             TimeLimit::Poll { wait, join } => (wait + join + POLL_GRACE, Some(wait), join),
+            TimeLimit::CommittingPoll { wait } => (wait + POLL_GRACE, Some(wait), Duration::ZERO),
         };
         let total = requested.map_or(longest, |requested| requested.min(longest));
         let client_deadline = received_at + total;
@@ -135,13 +144,20 @@ impl RequestTimes {
         let response_time = margin(total, 10, 1_000).max(Duration::from_millis(10));
         let longest_wait = total.saturating_sub(response_time);
         let wait = wait.map(|wait| wait.min(longest_wait));
+        let wait_deadline = Deadline::at(wait.map_or(work_end, |wait| received_at + wait));
+        let work_deadline = Deadline::at(work_end);
+        let owner_deadline = match limit {
+            TimeLimit::Poll { .. } => wait_deadline,
+            TimeLimit::Default | TimeLimit::CommittingPoll { .. } => work_deadline,
+        };
         Self {
             received_at,
             requested,
-            wait_deadline: Deadline::at(wait.map_or(work_end, |wait| received_at + wait)),
+            wait_deadline,
+            owner_deadline,
             wait_end: received_at + wait.unwrap_or_default(),
             join_time_left: join.min(longest_wait - wait.unwrap_or_default()),
-            work_deadline: Deadline::at(work_end),
+            work_deadline,
             remote_deadline: client_deadline - margin(total, 40, 100),
             client_deadline,
         }

@@ -1,5 +1,7 @@
 //! Tests requests that wait for the next owner because the last one was lost.
 
+use std::cell::Cell;
+
 use futures::future::join_all;
 use serde_json::{Value, json};
 use sluice_tests::{ApiClient, TestCluster, TestKafka, partition_offsets};
@@ -70,6 +72,33 @@ async fn a_poll_whose_time_is_over_before_there_is_an_owner_is_empty() {
     let polled = others[1].consume(&session.id, long).await.expect(200);
     assert_eq!(partition_offsets(polled.records()).first(), Some(&(0, 10)));
     others[0].delete(&session.id).await.expect(204);
+}
+
+/// Such a poll cannot end empty while the session has no owner, because that would confirm the commit.
+#[tokio::test]
+async fn a_poll_that_commits_waits_for_a_handover_although_its_time_is_over() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let topic = create_topic(kafka, 10).await;
+    let (id, owner) = create_session_at(&cluster, 0, || spec(&topic, &json!({})), |_| true).await;
+    let client = cluster.client((owner + 1) % 3);
+    let polled = client.consume(&id, poll_body(20_000)).await.expect(200);
+    assert_eq!(polled.records().len(), 10);
+    let body = json!({"after": polled["cursor"], "commit": true, "timeout_ms": 0});
+    let has_moved = Cell::new(false);
+    let moving = async {
+        cluster.post_node_action(owner, "drain").await;
+        cluster.wait_until_moved(&id, owner).await;
+        has_moved.set(true);
+    };
+    let polling = async {
+        while !has_moved.get() {
+            let polled = client.consume(&id, &body).await.expect(200);
+            assert!(polled.records().is_empty());
+        }
+    };
+    tokio::join!(moving, polling);
+    client.delete(&id).await.expect(204);
 }
 
 /// The handover contains the records that were delivered but not committed.

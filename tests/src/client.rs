@@ -13,6 +13,10 @@ use sluice_runtime::http_client_builder;
 /// The longest time that a request of a test may take. The longest poll of the API takes 300 s.
 const MAX_REQUEST_TIME: Duration = Duration::from_secs(330);
 
+/// Shorter than a node's `http.keep_alive`, unlike the default of reqwest. Otherwise a request could
+/// be sent on a connection that the node is closing.
+const POOL_IDLE_TIME: Duration = Duration::from_secs(60);
+
 /// Sends requests to Sluice's HTTP API, all to one address.
 ///
 /// The request body can be any value that serialises, usually `json!({…})`. `()` sends no body.
@@ -63,6 +67,7 @@ impl ApiClient {
 
     fn build(base_url: impl Into<String>, timeout: Duration, tls: Option<ClientConfig>) -> Self {
         let builder = http_client_builder().timeout(timeout).no_proxy();
+        let builder = builder.pool_idle_timeout(POOL_IDLE_TIME);
         let builder = match &tls {
             Some(tls) => builder.tls_backend_preconfigured(tls.clone()),
             // Reading the system's certificates would take most of a test's time.

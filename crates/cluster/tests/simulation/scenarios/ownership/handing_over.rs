@@ -52,11 +52,13 @@ fn a_node_that_stops_does_not_wait_for_the_handovers_of_its_earlier_process() {
         begin(&mut scene.cluster, Fault::NoOutgoing, other);
         scene.cluster.kill(other);
         scene.cluster.start(other);
-        scene.run_until(|_| {
-            let entry = node(other).and_then(|it| it.member.registry().lookup(&id()));
+        let knows_of_handover = |number| {
+            let entry = node(number).and_then(|it| it.member.registry().lookup(&id()));
             entry.is_some_and(|it| it.owner.name == name(other) && it.handover.is_some())
-        });
-        let waits = [scene.home.number, other].map(|number| {
+        };
+        let followers = [scene.home.number, other];
+        scene.run_until(|_| followers.into_iter().all(knows_of_handover));
+        let waits = followers.map(|number| {
             scene.cluster.call(number, |node| async move {
                 let waiting = node.ownership.wait_for_pending_handovers(ms(3_000));
                 waiting.now_or_never().is_none()

@@ -100,7 +100,7 @@ impl<H: SessionHost> Core<H> {
     }
 
     /// Opens the session under its current epoch. Returns `None` if this epoch has already been
-    /// used here, or if this process no longer owns the session. Only a new session has an
+    /// used here, or if it is not [current here](Self::is_current_here). Only a new session has an
     /// `admission` before.
     ///
     /// Sessions are opened only here. The lock also protects the use of epochs. So an earlier epoch
@@ -119,7 +119,9 @@ impl<H: SessionHost> Core<H> {
         if self.is_stopping() {
             return Err(SessionError::ShuttingDown);
         }
-        if !self.is_ours(session) {
+        // The supervisor remembers used epochs only for the sessions in this node's replica. It has
+        // forgotten one that was removed, and would forget one that a lagging replica lacks.
+        if !self.is_current_here(session) {
             return Ok(None);
         }
         if !self.identity.may_open(&session.owner) {
@@ -203,6 +205,11 @@ impl<H: SessionHost> Core<H> {
     /// Returns whether this node, in its current incarnation, owns the session.
     pub(super) fn is_ours(&self, session: &Session) -> bool {
         self.identity.is(&session.owner)
+    }
+
+    /// Returns whether this process owns the session, and its replica has it under this epoch.
+    pub(super) fn is_current_here(&self, session: &Session) -> bool {
+        self.is_ours(session) && self.current_view(session).is_some()
     }
 
     /// Pauses reconciliation for this session, as long as the returned guard exists.

@@ -399,7 +399,7 @@ async fn wait_member_timeout<H: SessionHost>(core: &Core<H>) {
 }
 
 /// Removes the session's member from the group. Returns whether there is no member any more, or
-/// `None` if another owner must do this.
+/// `None` if the deletion is no longer this task's to complete.
 async fn leave_group<H: SessionHost>(
     core: &Core<H>,
     deleting: &SessionView,
@@ -433,7 +433,7 @@ async fn leave_group<H: SessionHost>(
                 let within = Deadline::after(2 * core.host.member_timeout());
                 return Some(member.leave(within).await);
             }
-            Ok(None) => return core.is_ours(deleting).then_some(false),
+            Ok(None) => return core.is_current_here(deleting).then_some(false),
             // The lease has just ended.
             Err(SessionError::NoQuorum) => {}
             Err(SessionError::ShuttingDown) => return None,

@@ -347,12 +347,6 @@ impl<H: SessionHost> SubscribeCall<H> {
             () = self.core.identity.wait_for_lease() => {}
             () = tokio::time::sleep_until(self.deadline.instant()) => {}
         }
-        // If the local copy lags, the reconcile loop would close the session as a deleted one, and
-        // open the same epoch again later.
-        let seen = self.core.registry.lookup(&self.id);
-        if seen.is_none_or(|seen| seen.creation_stamp != session.creation_stamp) {
-            return Err(SessionError::NotOnThisNode);
-        }
         let Some(running) = self.core.open(session, Some(admission))? else {
             return Err(SessionError::NotOnThisNode);
         };

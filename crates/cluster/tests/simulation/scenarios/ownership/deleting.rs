@@ -214,6 +214,27 @@ fn an_actor_that_takes_its_time_to_end_is_not_asked_to_leave_again() {
     });
 }
 
+/// A node whose replica lags can begin to complete a deletion that is complete already. If it then
+/// joined as the old member, it would fence the next session with this id.
+#[test]
+fn a_member_does_not_join_to_leave_after_its_id_is_free() {
+    simulate(1, || {
+        let mut scene = Scene::with_session(1);
+        script().leases_are_late = true;
+        scene.session().end(EndReason::Fenced);
+        scene.propose(scene.delete_command());
+        scene.run_for(ms(500));
+        scene.propose(Command::Remove {
+            claim: scene.entry().unwrap().claim(),
+            at: Timestamp::from_millis(0),
+        });
+
+        script().leases_are_late = false;
+        scene.assert_ends_free();
+        assert_eq!(epochs(Step::Open), [1]);
+    });
+}
+
 /// The node tries to leave for 10 s, and then waits for twice the member's timeout of 3 s.
 #[test]
 fn an_id_whose_group_could_not_be_left_is_free_when_its_member_has_timed_out() {

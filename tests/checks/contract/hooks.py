@@ -136,6 +136,11 @@ def before_call(context, case, kwargs):
     if phase == "examples" and case.path.endswith((*MESSAGE_PATHS, "/replay", "/replays")):
         requests.put(f"{base}/api/queues/cancelling", json={"topics": ["orders"]}, timeout=40).raise_for_status()
         case.path_parameters = {"queue": "cancelling"}
+    if phase == "examples" and case.path.endswith("{queue}/move"):
+        # The cases of the client port may have deleted the queue of the examples.
+        queue = {"topics": ["orders"], "start": "latest"}
+        requests.put(f"{base}/api/queues/moving", json=queue, timeout=40).raise_for_status()
+        case.path_parameters = {"queue": "moving"}
     if phase == "examples" and case.path.endswith("/hand-over"):
         # The name cannot be used again.
         name = f"leaving-{uuid.uuid4()}"

@@ -81,7 +81,8 @@ async fn work(queue: TestQueue, nodes: EntryNodes, expected: watch::Receiver<Opt
     while expected.borrow().as_ref() != Some(&received) {
         let (_, client) = nodes.next_client();
         let queue = queue.through(client);
-        let options = json!({"max_records": 20, "timeout_ms": 500, "visibility_ms": 4_000});
+        // With small batches, nodes that were built for tests fall behind the producer.
+        let options = json!({"max_records": 200, "timeout_ms": 500, "visibility_ms": 4_000});
         let result = queue.post("receive", queue.receive_body(&options)).await;
         if result.status() != Some(200) {
             sleep(FAILURE_PAUSE).await;

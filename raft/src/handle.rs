@@ -83,6 +83,13 @@ impl RegistryHandle {
         }
     }
 
+    /// Waits until this node's replica has all commands for which [`propose`](Self::propose) has
+    /// returned an outcome. A replica that lags does not have them by then. This sends no request,
+    /// and has no time limit.
+    pub async fn wait_for_own_commands(&self) {
+        self.inner.replica.wait_proposed_applied().await;
+    }
+
     /// Returns a session from this node's replica, which may be older than what other nodes return.
     pub fn lookup(&self, id: &ConsumerId) -> Option<SessionView> {
         self.inner.replica.lookup(id)

@@ -1,5 +1,7 @@
 //! Holds this process's copy of the registry and notifies the tasks that wait for changes.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sluice_types::{ConsumerId, NodeName};
 use tokio::sync::watch;
@@ -16,6 +18,8 @@ pub(crate) struct Replica {
     watchers: Watchers,
     /// How many log entries have been applied, which is also the index of the next one.
     applied: watch::Sender<u64>,
+    /// The index after the log entry of the last command that this node is known to have committed.
+    proposed: AtomicU64,
     /// When this replica learned of the last abrupt end of a node; `None` if all are settled.
     pub(crate) node_ended_at: Mutex<Option<Instant>>,
 }
@@ -27,6 +31,7 @@ impl Replica {
             registry: RwLock::default(),
             watchers: Watchers::new(),
             applied: watch::Sender::new(0),
+            proposed: AtomicU64::new(0),
             node_ended_at: Mutex::default(),
         }
     }
@@ -94,6 +99,17 @@ impl Replica {
             .subscribe()
             .wait_for(|n| *n >= next_index)
             .await;
+    }
+
+    /// Records that a command of this node is committed, in the log entry before `next_index`.
+    pub(crate) fn note_proposed(&self, next_index: u64) {
+        self.proposed.fetch_max(next_index, Ordering::SeqCst);
+    }
+
+    /// Waits until all commands that were [noted](Self::note_proposed) so far have been applied.
+    pub(crate) async fn wait_proposed_applied(&self) {
+        let next_index = self.proposed.load(Ordering::SeqCst);
+        self.wait_applied(next_index).await;
     }
 
     /// Returns the session with this id, even if it is being deleted.

@@ -126,6 +126,7 @@ impl RegistryClient {
                     outcome,
                     next_index,
                 } => {
+                    self.replica.note_proposed(next_index);
                     if maybe_applied && !is_conclusive(&outcome) {
                         return Err(Error::OutcomeUnknown);
                     }

@@ -212,7 +212,8 @@ impl<H: SessionHost> Core<H> {
         self.is_ours(session) && self.current_view(session).is_some()
     }
 
-    /// Pauses reconciliation for this session, as long as the returned guard exists.
+    /// Pauses reconciliation for this session, [for at least as long](ReconcilePause) as the returned
+    /// guard exists.
     pub(super) fn pause_reconcile(
         self: &Arc<Self>,
         creation_stamp: CreationStamp,
@@ -308,7 +309,9 @@ impl<H: SessionHost> Core<H> {
     }
 }
 
-/// A guard that pauses reconciliation for a session until it is dropped.
+/// A guard that pauses reconciliation for a session until it is dropped, and the replica has what
+/// this node has proposed by then. Otherwise, the reconcile loop could find a state that the paused
+/// task has ended already, and open a session that was removed or has moved.
 pub(super) struct ReconcilePause<H: SessionHost> {
     core: Arc<Core<H>>,
     creation_stamp: CreationStamp,
@@ -316,8 +319,16 @@ pub(super) struct ReconcilePause<H: SessionHost> {
 
 impl<H: SessionHost> Drop for ReconcilePause<H> {
     fn drop(&mut self) {
-        self.core.supervisor().resume_reconcile(self.creation_stamp);
-        self.core.notify_change();
+        let core = self.core.clone();
+        let creation_stamp = self.creation_stamp;
+        self.core.spawn(Span::none(), async move {
+            tokio::select! {
+                () = core.registry.wait_for_own_commands() => {}
+                () = core.wait_until_stopped() => {}
+            }
+            core.supervisor().resume_reconcile(creation_stamp);
+            core.notify_change();
+        });
     }
 }
 

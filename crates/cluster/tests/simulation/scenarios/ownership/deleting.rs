@@ -235,6 +235,30 @@ fn a_member_does_not_join_to_leave_after_its_id_is_free() {
     });
 }
 
+/// The node still has its lease and can propose, but its replica keeps showing the session as being
+/// deleted.
+#[test]
+fn a_node_whose_replica_lacks_its_own_removal_does_not_join_again() {
+    simulate(1, || {
+        let mut scene = Scene::with_session(3);
+        let home = scene.home.number;
+        let up_to_date = node(scene.other).unwrap().member.registry();
+        hold(Step::Leave);
+        scene.request(delete()).unwrap();
+        scene.run_until(|_| has_taken(Step::Leave));
+
+        begin(&mut scene.cluster, Fault::NoIncoming, home);
+        release(Step::Leave);
+        scene.run_until(|_| up_to_date.lookup(&id()).is_none());
+        scene.run_for(ms(5_000));
+        assert!(scene.entry().is_some_and(|it| it.is_deleting()));
+
+        end(&mut scene.cluster, Fault::NoIncoming, home);
+        scene.assert_ends_free();
+        assert_eq!(epochs(Step::Open), [1]);
+    });
+}
+
 /// The node tries to leave for 10 s, and then waits for twice the member's timeout of 3 s.
 #[test]
 fn an_id_whose_group_could_not_be_left_is_free_when_its_member_has_timed_out() {

@@ -441,8 +441,8 @@ impl KafkaConsumer {
         self.parts.commits.next()
     }
 
-    /// Whether the group has revoked all partitions because it no longer has the member. Partitions
-    /// of a deleted topic count as lost too, but then the member keeps the others.
+    /// Whether partitions are lost, and the group no longer has the member. Partitions of a deleted
+    /// topic count as lost too.
     fn is_member_lost(&self) -> bool {
         self.assignment_lost() && (self.generation() < 0 || !self.is_member())
     }
@@ -472,24 +472,26 @@ impl KafkaConsumer {
     }
 
     /// Gives partitions back that the group revokes. Returns whether all partitions were revoked,
-    /// so that the group must assign others. This is always so if the group no longer has the
-    /// member.
+    /// so that the group must assign others.
     pub(crate) fn unassign(&self, partitions: &Partitions) -> Result<bool, Error> {
-        let is_cooperative = self.is_cooperative();
         // The following calls reset this state.
         let is_lost = self.is_member_lost();
-        if is_cooperative {
+        let has_revoked_all = if self.is_cooperative() {
             // librdkafka refuses the whole list if the member has not accepted one of the partitions.
-            let accepted = ffi::read_list(&self.consumer().assignment()?).into_iter();
-            let accepted = accepted.map(|listed| listed.at);
-            let revoked = accepted.filter(|at| partitions.contains(at)).collect();
+            let accepted = ffi::read_list(&self.consumer().assignment()?);
+            let listed = accepted.iter().map(|listed| listed.at.clone());
+            let revoked: Partitions = listed.filter(|at| partitions.contains(at)).collect();
             self.consumer()
-                .incremental_unassign(&partition_list(&revoked))?
+                .incremental_unassign(&partition_list(&revoked))?;
+            // If the member is lost while only some partitions are revoked, librdkafka keeps the
+            // others, and can join again with them.
+            is_lost && revoked.len() == accepted.len()
         } else {
-            self.consumer().unassign()?
-        }
+            self.consumer().unassign()?;
+            true
+        };
         self.consumer().context().clear_pending_rebalance();
-        Ok(!is_cooperative || is_lost)
+        Ok(has_revoked_all)
     }
 
     /// Reads manually assigned partitions from these offsets. They replace all earlier ones.
@@ -567,4 +569,72 @@ pub(crate) fn commit_list(
         element.set_metadata(&commit.metadata);
     }
     Ok(list)
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+
+    use super::*;
+    use crate::mock_broker::{TOPIC, mock_broker};
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+        let started = Instant::now();
+        loop {
+            if let Some(result) = attempt() {
+                return result;
+            }
+            assert!(started.elapsed() < TIMEOUT, "nothing has happened in time");
+            #[allow(clippy::disallowed_methods, reason = "Kafka must be polled")]
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    fn next_event(consumer: &KafkaConsumer) -> Option<KafkaEvent> {
+        consumer.poll();
+        consumer.next_event()
+    }
+
+    /// The group does not assign the kept partitions again. If the member forgot them, nobody
+    /// would read them.
+    #[test]
+    fn a_member_that_loses_its_generation_keeps_the_partitions_that_are_not_revoked() {
+        let broker = mock_broker(2);
+        broker.create_topic("deleted", 1, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", broker.bootstrap_servers())
+            .set("group.id", "group")
+            .set("partition.assignment.strategy", "cooperative-sticky")
+            .set("heartbeat.interval.ms", "100")
+            .set("topic.metadata.refresh.interval.ms", "100")
+            .set("topic.metadata.propagation.max.ms", "0");
+        let consumer = KafkaConsumer::create(&config, Closer::new(TIMEOUT), || {}).unwrap();
+        let topics = [TOPIC, "deleted"].map(|name| name.parse().unwrap());
+        consumer.subscribe(&topics).unwrap();
+        let assigned = wait_for(|| match next_event(&consumer)? {
+            KafkaEvent::Assign(partitions) => Some(partitions),
+            _ => None,
+        });
+        assert_eq!(assigned.len(), 3);
+        let starts = assigned.iter().map(|at| (at, Offset::ZERO));
+        consumer.assign(&starts.collect()).unwrap();
+
+        let unknown_topic = RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART;
+        broker.topic_error("deleted", unknown_topic).unwrap();
+        let revoked = wait_for(|| match next_event(&consumer)? {
+            KafkaEvent::Revoke(partitions) => Some(partitions),
+            _ => None,
+        });
+        assert_eq!(revoked.len(), 1);
+        let illegal_generation = RDKafkaRespErr::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION;
+        broker.request_errors(RDKafkaApiKey::Heartbeat, &[illegal_generation]);
+        wait_for(|| consumer.is_member_lost().then_some(()));
+
+        let has_revoked_all = consumer.unassign(&revoked).unwrap();
+        assert_eq!(consumer.consumer().assignment().unwrap().count(), 2);
+        assert!(!has_revoked_all);
+    }
 }

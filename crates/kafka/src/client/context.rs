@@ -208,7 +208,7 @@ fn assign_nothing(consumer: &BaseConsumer<CallbackContext>) -> KafkaResult<()> {
 
 /// Gives revoked partitions back. Partitions that were assigned but never accepted are left out:
 /// librdkafka refuses to unassign them, and would then wait forever.
-fn unassign_revoked(
+pub(super) fn unassign_revoked(
     consumer: &BaseConsumer<CallbackContext>,
     revoked: &Partitions,
 ) -> KafkaResult<()> {

@@ -20,7 +20,7 @@ use sluice_types::{
 use tokio::time::Instant;
 
 use super::broker_watch::broker_of_round;
-use super::context::{QueueEvent, auto_apply_rebalances};
+use super::context::{QueueEvent, auto_apply_rebalances, unassign_revoked};
 use super::errors::code_to_error;
 use super::ffi::{self, CommitQueue, RecordQueue, Request};
 use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
@@ -476,18 +476,13 @@ impl KafkaConsumer {
     pub(crate) fn unassign(&self, partitions: &Partitions) -> Result<bool, Error> {
         // The following calls reset this state.
         let is_lost = self.is_member_lost();
-        let has_revoked_all = if self.is_cooperative() {
-            // librdkafka refuses the whole list if the member has not accepted one of the partitions.
-            let accepted = ffi::read_list(&self.consumer().assignment()?);
-            let listed = accepted.iter().map(|listed| listed.at.clone());
-            let revoked: Partitions = listed.filter(|at| partitions.contains(at)).collect();
-            self.consumer()
-                .incremental_unassign(&partition_list(&revoked))?;
+        let is_cooperative = self.is_cooperative();
+        unassign_revoked(self.consumer(), partitions)?;
+        let has_revoked_all = if is_cooperative {
             // If the member is lost while only some partitions are revoked, librdkafka keeps the
             // others, and can join again with them.
-            is_lost && revoked.len() == accepted.len()
+            is_lost && self.consumer().assignment()?.count() == 0
         } else {
-            self.consumer().unassign()?;
             true
         };
         self.consumer().context().clear_pending_rebalance();

@@ -35,7 +35,7 @@ fn expect_error(result: ApiResult, status: u16, number: u32) {
     assert!(response["message"].is_string(), "{}", response.text);
 }
 
-struct Instance {
+pub(crate) struct Instance {
     client: ApiClient,
     group: String,
     path: String,
@@ -43,7 +43,7 @@ struct Instance {
 
 impl Instance {
     /// Creates an instance in a new group, by default for text from the earliest offset.
-    async fn create(client: &ApiClient, settings: Value) -> Self {
+    pub(crate) async fn create(client: &ApiClient, settings: Value) -> Self {
         Self::create_in(client, &unique("group"), settings).await
     }
 
@@ -76,11 +76,11 @@ impl Instance {
         self.call(Method::POST, part, body).await
     }
 
-    async fn get(&self, part: &str) -> ApiResult {
+    pub(crate) async fn get(&self, part: &str) -> ApiResult {
         self.call(Method::GET, part, Value::Null).await
     }
 
-    async fn subscribe(&self, topics: &[&str]) {
+    pub(crate) async fn subscribe(&self, topics: &[&str]) {
         self.post("/subscription", json!({"topics": topics}))
             .await
             .expect(204);

@@ -176,13 +176,24 @@ async fn after_a_move_that_failed_the_session_serves_as_before() {
     assert_eq!(after.partition_offsets, offsets_from(4, 6));
     assert_eq!(after.generation, before.generation);
 
-    // The caller has abandoned the handover, so the session must serve again by itself.
-    let mut unwaited = Box::pin(session.hand_over(deadline()));
-    assert!(futures::poll!(&mut unwaited).is_pending());
-    drop(unwaited);
+    // The handover waits for the delivery ack of this response, so it cannot end before its caller
+    // abandons it. The session must then serve again by itself.
     fixture.fill(10).await;
-    let next = poll_records(&session, 10).await;
-    assert_eq!(next.partition_offsets, offsets_from(10, 10));
+    let in_flight = session
+        .poll(poll_request(1, DEADLINE, None), deadline())
+        .await
+        .unwrap();
+    let mut abandoned = Box::pin(session.hand_over(deadline()));
+    assert!(futures::poll!(&mut abandoned).is_pending());
+    let refused = poll(&session, 1).await;
+    assert!(
+        matches!(refused, Err(SessionError::HandoverInProgress)),
+        "{refused:?}"
+    );
+    drop(abandoned);
+    in_flight.delivery_ack.ack();
+    let next = poll_records(&session, 9).await;
+    assert_eq!(next.partition_offsets, offsets_from(11, 9));
     node.stop().await;
 }
 

@@ -148,7 +148,9 @@ async fn a_new_field_is_written_only_when_all_nodes_can_read_it() {
     }
 
     // After a rollback, the old release refuses the bytes and does not misread them.
-    let refused = decode::<Vec<OldSpec>>(&read(&cluster, old, "urgent").await);
+    let bytes = read(&cluster, old, "urgent").await;
+    let config = bincode::config::standard();
+    let refused = decode_with::<Vec<OldSpec>>(&bytes, config, ProtocolVersion::FIRST);
     assert!(matches!(
         refused,
         Err(CodecError::Version { version: 2, .. })

@@ -424,7 +424,7 @@ fn bytes_of_another_version_or_kind_are_refused_by_name() {
     let later = decode::<EncodedLogId>(&bytes).unwrap_err();
     assert_eq!(
         later.to_string(),
-        "LogId: written in version 9, this build supports version 1"
+        "LogId: written in version 9, this build supports version 2"
     );
     assert_eq!(
         decode::<EncodedVote>(&[1]).unwrap_err(),

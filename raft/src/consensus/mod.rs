@@ -65,7 +65,7 @@ pub(crate) use registry_client::RegistryClient;
 use crate::metrics::Counters;
 use crate::net::RaftClient;
 use crate::replica::Replica;
-use crate::store::{CloseSignal, RaftIdentity, StateMachine, Volume};
+use crate::store::{CloseSignal, RaftIdentity, StateMachine, Volume, release_file};
 use crate::types::{Raft, RaftMember};
 use crate::{DiskSpace, FailureWatch, RaftId, StoreFailure, VolumeError};
 
@@ -166,6 +166,7 @@ impl Consensus {
         let replica = Arc::new(Replica::new());
         let data_dir = options.data_dir;
         let (mut volume, mut machine) = open_when_unlocked(&data_dir, &replica).await?;
+        release_file::write(&data_dir)?;
         volume.log.blocks_runtime = options.timing.is_deterministic;
         volume.snapshots.expect_leader_snapshots();
         let identity = Arc::new(RaftIdentity::load_or_create(volume.log.clone()).await?);

@@ -239,14 +239,6 @@ pub(super) fn create_tables(db: &Database) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// Checks that the database has the tables of [`create_tables`].
-pub(super) fn check_tables(db: &Database) -> Result<(), redb::Error> {
-    let transaction = db.begin_read()?;
-    transaction.open_table(LOG_TABLE)?;
-    transaction.open_table(METADATA_TABLE)?;
-    Ok(())
-}
-
 /// Returns the id of the last purged entry, or `None` if the log starts at the first entry.
 pub(super) fn last_purged(db: &Database) -> Result<Option<LogId>, VolumeError> {
     let unreadable = |reason: String| VolumeError::Unreadable {

@@ -14,6 +14,7 @@
 //!                │ redb            │ write, sync, rename, sync
 //!                ▼                 ▼
 //!           DIR/log.redb      DIR/snapshot          volume.rs  locks DIR, opens both
+//!                                                   layout.rs  reads both first
 //! ```
 //!
 //! Nothing is acknowledged before it is synced. After a failed write, this process can no longer
@@ -26,7 +27,9 @@ mod descriptors;
 mod disk_space;
 mod failure;
 mod identity;
+mod layout;
 mod log;
+pub(crate) mod release_file;
 pub(crate) mod snapshot;
 mod state_machine;
 mod volume;

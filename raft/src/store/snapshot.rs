@@ -27,7 +27,7 @@ use super::volume::{VolumeError, VolumeLock, sync_dir};
 use crate::Registry;
 use crate::types::{LogId, SnapshotMeta};
 
-const FILE_NAME: &str = "snapshot";
+pub(super) const FILE_NAME: &str = "snapshot";
 const TEMP_FILE_NAME: &str = "snapshot.new";
 const MAGIC: &[u8; 6] = b"SLSNAP";
 const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
@@ -219,7 +219,7 @@ impl SnapshotStore {
     }
 }
 
-fn read_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn read_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match open_with_retry(|| fs::read(path)) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -10,11 +10,12 @@ use redb::{Builder, Database};
 use tokio::sync::oneshot;
 
 use super::descriptors::open_with_retry;
-use super::log::{LogStore, check_tables, create_tables, last_purged};
-use super::{FailureReporter, FailureWatch, SnapshotStore};
+use super::log::{LogStore, create_tables, last_purged};
+use super::release_file::THIS_RELEASE;
+use super::{FailureReporter, FailureWatch, SnapshotStore, layout};
 
 const LOCK_FILE: &str = "lock";
-const LOG_FILE: &str = "log.redb";
+pub(super) const LOG_FILE: &str = "log.redb";
 const TEMP_LOG_FILE: &str = "log.redb.new";
 
 /// The size of redb's cache, in bytes. The log is short, and is written more often than read.
@@ -43,15 +44,18 @@ pub enum VolumeError {
     },
     /// The log is not what was written. If the directory is emptied, the node can join again as a
     /// new member.
-    #[error("{}: the log is damaged ({reason}); empty the data directory to join as a new member", path.display())]
+    #[error("{}: the log is damaged ({reason}); empty the data directory of this node alone, so that it joins the others as a new member", path.display())]
     LogDamaged {
         path: PathBuf,
-        /// What redb has found.
+        /// What is wrong with it.
         reason: String,
     },
-    /// The log does not have the tables of any release.
-    #[error("{}: the log has an unknown format; to keep this data, start the build of Sluice that wrote it; otherwise stop all nodes of that build and empty their data directories: sessions and queues must then be created again, and committed offsets stay in Kafka", .0.display())]
-    UnknownFormat(PathBuf),
+    /// A later release has written what this one cannot read.
+    #[error("{}: {writer} wrote this volume, and Sluice {THIS_RELEASE} cannot read it; keep the volume, and start that release again: a rollback is possible only while cluster.max_protocol_version holds the cluster at the earlier version", dir.display())]
+    LaterRelease { dir: PathBuf, writer: String },
+    /// The volume is intact, but its layout is not that of any release.
+    #[error("{}: {writer} wrote this volume, in a layout that Sluice {THIS_RELEASE} cannot read; keep the volume: either start that program again, or stop all nodes, run `sluice registry export` with that program, and run `sluice registry import` with this one on a new volume", dir.display())]
+    OtherLayout { dir: PathBuf, writer: String },
     /// A part of the log cannot be read.
     #[error("{item} cannot be read: {reason}")]
     Unreadable {
@@ -81,16 +85,9 @@ impl VolumeError {
     }
 
     fn log<E: Into<redb::Error>>(path: &Path) -> impl Fn(E) -> Self + '_ {
-        |source| match source.into() {
-            redb::Error::Corrupted(reason) => Self::LogDamaged {
-                path: path.to_owned(),
-                reason,
-            },
-            redb::Error::TableDoesNotExist(_) => Self::UnknownFormat(path.to_owned()),
-            source => Self::Log {
-                path: path.to_owned(),
-                source: Box::new(source),
-            },
+        |source| Self::Log {
+            path: path.to_owned(),
+            source: Box::new(source.into()),
         }
     }
 }
@@ -156,6 +153,7 @@ impl Volume {
         let (volume_lock, closed) = VolumeLock::new(Some(lock(dir)?));
         let failure_reporter = FailureReporter::new();
         let failure = failure_reporter.subscribe();
+        layout::check(dir)?;
         let database = open_database(dir)?;
         let snapshots = SnapshotStore::open(
             dir,
@@ -207,9 +205,7 @@ fn open_database(dir: &Path) -> Result<Database, VolumeError> {
         fs::rename(&new, &path).map_err(VolumeError::io(&path))?;
         sync_dir(dir).map_err(VolumeError::io(dir))?;
     }
-    let database = open_file(&path)?;
-    check_tables(&database).map_err(VolumeError::log(&path))?;
-    Ok(database)
+    open_file(&path)
 }
 
 fn open_file(path: &Path) -> Result<Database, VolumeError> {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! bincode is positional, so released fields and variants keep their order and their types. The
-//! tests compare recorded bytes with what the code writes today.
+//! tests compare recorded bytes with what the code writes today, and `make golden` checks that
+//! nobody has recorded them again.
 //!
 //! # Adding a field
 //!
@@ -101,7 +102,10 @@ pub(crate) enum CodecError {
     /// The value is larger than any that is ever written.
     #[error("{kind:?}: {bytes} bytes, at most {MAX_BYTES} are allowed")]
     TooLarge { kind: FormatKind, bytes: usize },
-    /// The content is not valid.
+    /// The bytes do not have the fields that their version has in this build.
+    #[error("{kind:?}: not in the layout of this build: {reason}")]
+    Layout { kind: FormatKind, reason: String },
+    /// Stored bytes do not match their checksum.
     #[error("{kind:?}: corrupt: {reason}")]
     Corrupt { kind: FormatKind, reason: String },
 }
@@ -139,7 +143,7 @@ pub(crate) fn encode_unlimited<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, Co
         let mut bytes = vec![version, S::KIND as u8];
         bincode::serde::encode_into_std_write(value, &mut bytes, SNAPSHOT_CONFIG).map(|_| bytes)
     });
-    encoded.map_err(|error| corrupt(S::KIND, &error))
+    encoded.map_err(|error| layout_error(S::KIND, &error))
 }
 
 /// Decodes a snapshot like [`decode`], but without a size limit. For bytes whose checksum was
@@ -175,9 +179,9 @@ pub(crate) fn decode_with<S: BinaryFormat>(
         Ok((value, length)) if length == body.len() => Ok(value),
         Ok((_, length)) => {
             let reason = format!("{} bytes too many", body.len() - length);
-            Err(CodecError::Corrupt { kind, reason })
+            Err(CodecError::Layout { kind, reason })
         }
-        Err(error) => Err(corrupt(kind, &error)),
+        Err(error) => Err(layout_error(kind, &error)),
     }
 }
 
@@ -200,7 +204,7 @@ fn measure(value: &impl Serialize) -> (u8, Option<usize>) {
     })
 }
 
-fn corrupt(kind: FormatKind, error: &dyn std::fmt::Display) -> CodecError {
+fn layout_error(kind: FormatKind, error: &dyn std::fmt::Display) -> CodecError {
     let reason = error.to_string();
-    CodecError::Corrupt { kind, reason }
+    CodecError::Layout { kind, reason }
 }

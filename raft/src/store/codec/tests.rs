@@ -433,11 +433,14 @@ fn bytes_of_another_version_or_kind_are_refused_by_name() {
 }
 
 #[test]
-fn bytes_that_are_left_over_are_damage() {
+fn bytes_that_are_left_over_are_refused() {
     let mut bytes = encode(&EncodedLogId::from(log_id(1, 1))).unwrap();
     bytes.push(0);
     let refused = decode::<EncodedLogId>(&bytes).unwrap_err();
-    assert_eq!(refused.to_string(), "LogId: corrupt: 1 bytes too many");
+    assert_eq!(
+        refused.to_string(),
+        "LogId: not in the layout of this build: 1 bytes too many"
+    );
 }
 
 #[test]

@@ -14,7 +14,8 @@ pub struct Principal {
     /// give, and may have further roles for the name.
     pub roles: Vec<String>,
     /// The claims of its token that its roles use. With them, its rights can be checked against new
-    /// rules without the token.
+    /// rules without the token. JSON from before 0.1.0, in exports and delivery logs, has none.
+    #[serde(default)]
     pub claims: TokenClaims,
 }
 

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde_json::Value;
 use sluice_raft::{ExportedQueue, ExportedRegistry, Session};
 use sluice_types::Timestamp;
 
+use super::before_0_1_0;
 use super::format::{HeaderLine, SessionLine};
 
 const FORMAT: &str = "sluice-export";
@@ -19,8 +21,10 @@ const VERSION: u32 = 1;
 pub(super) enum FileError {
     #[error("line 1 does not say that this is an exported registry: {0}")]
     NotARegistry(String),
-    #[error("the file has version {0}, but this release reads only version {VERSION}")]
-    Version(u32),
+    #[error(
+        "Sluice {release} wrote the file in version {version}, but this release reads only version {VERSION}: import it with that release"
+    )]
+    Version { version: u32, release: String },
     #[error("line {line}: {reason}")]
     Line { line: usize, reason: String },
     #[error(
@@ -34,6 +38,8 @@ pub(super) enum FileError {
 pub(super) struct RegistryFile {
     pub(super) sessions: Vec<Session>,
     pub(super) queues: Vec<ExportedQueue>,
+    /// The number of consumer instances that are [left out](before_0_1_0::is_unnamed_instance).
+    pub(super) unnamed_instances: usize,
 }
 
 /// The fields that all versions of the header have.
@@ -41,6 +47,8 @@ pub(super) struct RegistryFile {
 struct FileFormat {
     format: String,
     version: u32,
+    #[serde(default)]
+    release: String,
 }
 
 /// Returns the text of the file for an exported registry. Sessions that are being deleted are left
@@ -78,6 +86,7 @@ pub(super) fn write(
 /// The first error in the file.
 pub(super) fn read(text: &str) -> Result<RegistryFile, FileError> {
     let mut lines = text
+        .trim_start_matches('\u{feff}')
         .lines()
         .zip(1..)
         .filter(|(line, _)| !line.trim().is_empty());
@@ -91,15 +100,25 @@ pub(super) fn read(text: &str) -> Result<RegistryFile, FileError> {
         )));
     }
     if format.version != VERSION {
-        return Err(FileError::Version(format.version));
+        return Err(FileError::Version {
+            version: format.version,
+            release: format.release,
+        });
     }
     let head: HeaderLine = serde_json::from_str(first).map_err(not_a_registry)?;
     let mut lines_by_id = BTreeMap::new();
     let mut sessions = Vec::with_capacity(head.sessions.min(100_000));
+    let mut unnamed_instances = 0;
     for (text, line) in lines {
         let line_error = |reason: String| FileError::Line { line, reason };
-        let line_session: SessionLine =
-            serde_json::from_str(text).map_err(|error| line_error(error.to_string()))?;
+        let invalid = |error: serde_json::Error| line_error(error.to_string());
+        let mut json: Value = serde_json::from_str(text).map_err(invalid)?;
+        if before_0_1_0::is_unnamed_instance(&json) {
+            unnamed_instances += 1;
+            continue;
+        }
+        before_0_1_0::move_claims(&mut json);
+        let line_session = SessionLine::deserialize(&json).map_err(invalid)?;
         let session = line_session.into_session().map_err(line_error)?;
         if let Some(before) = lines_by_id.insert(session.id.clone(), line) {
             let reason = format!("{} is already in line {before}", session.id);
@@ -107,15 +126,17 @@ pub(super) fn read(text: &str) -> Result<RegistryFile, FileError> {
         }
         sessions.push(session);
     }
-    if sessions.len() != head.sessions {
+    let found = sessions.len() + unnamed_instances;
+    if found != head.sessions {
         return Err(FileError::Count {
             expected: head.sessions,
-            found: sessions.len(),
+            found,
         });
     }
     Ok(RegistryFile {
         sessions,
         queues: head.queues,
+        unnamed_instances,
     })
 }
 

@@ -1,6 +1,7 @@
 //! `sluice registry` exports the sessions and queues of a cluster to a file, and creates a new
 //! cluster from it.
 
+mod before_0_1_0;
 mod file;
 mod format;
 
@@ -109,14 +110,27 @@ async fn export_to_output(args: &ExportArgs, data_dir: &Path) -> Result<Exported
 pub(super) async fn import(args: &ImportArgs, config: &Config) -> Result<(), Failure> {
     let unusable = |why: String| Failure::new(EXIT_USAGE, why);
     let (data_dir, member) = recover::volume_and_member(config).map_err(unusable)?;
-    let RegistryFile { sessions, queues } = read_file(&args.file).map_err(|why| {
+    let content = read_file(&args.file).map_err(|why| {
         let file = args.file.display();
         unusable(format!("the sessions were not imported: {file}: {why}"))
     })?;
     let address = member.address.clone();
-    let imported = sluice_raft::import(data_dir.to_owned(), member, sessions, queues).await;
+    let imported = sluice_raft::import(
+        data_dir.to_owned(),
+        member,
+        content.sessions,
+        content.queues,
+    )
+    .await;
     let imported =
         imported.map_err(|error| Failure::new(EXIT_VOLUME, import_error_text(&error)))?;
+    if content.unnamed_instances > 0 {
+        print_stderr(format_args!(
+            "consumer instances of the REST Proxy's API left out, because the file does not have \
+             their names: {}. Their clients get 404, and must create them again",
+            content.unnamed_instances
+        ));
+    }
     print_stdout(format_args!(
         "\
 This volume now belongs to a new cluster.

@@ -146,8 +146,30 @@ fn version_1_is_written_and_read_unchanged() {
     let release = format!("\"release\":\"{}\"", env!("CARGO_PKG_VERSION"));
     let text = text.unwrap().replace(&release, "\"release\":\"0.1.0\"");
     assert_eq!(text, GOLDEN, "a released format must never change");
-    let queues = vec![queue()];
-    assert_eq!(read(GOLDEN), Ok(RegistryFile { sessions, queues }));
+    let content = RegistryFile {
+        sessions,
+        queues: vec![queue()],
+        unnamed_instances: 0,
+    };
+    assert_eq!(read(GOLDEN), Ok(content));
+}
+
+#[test]
+fn a_file_that_was_saved_on_windows_is_read_like_a_clean_one() {
+    let saved = format!("\u{feff}{}", GOLDEN.replace('\n', "\r\n"));
+    assert_eq!(read(&saved).unwrap(), read(GOLDEN).unwrap());
+}
+
+#[test]
+fn claims_that_were_exported_before_0_1_0_go_to_the_principal() {
+    let claims = r#""claims":{"sub":["ann"]}"#;
+    let without_claims = r#""principal":{"name":"corp/ann","roles":["user"]}"#;
+    let earlier = GOLDEN
+        .replace(r#""principal":null"#, without_claims)
+        .replace(r#""required":{}"#, &format!(r#""required":{{}},{claims}"#));
+    let session = read(&earlier).unwrap().sessions.remove(0);
+    let principal = serde_json::to_string(&session.spec.principal).unwrap();
+    assert!(principal.contains(claims), "{principal}");
 }
 
 #[test]
@@ -178,8 +200,8 @@ fn an_incomplete_export_is_refused_with_its_line() {
         "the format is \"other\", but this release reads only \"sluice-export\"",
     );
     refused(
-        &GOLDEN.replacen("\"version\":1", "\"version\":2", 1),
-        "version 2",
+        &GOLDEN.replacen("\"version\":1", "\"version\":70", 1),
+        "Sluice 0.1.0 wrote the file in version 70",
     );
     refused(
         &lines[..2].join("\n"),

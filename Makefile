@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -25,7 +25,7 @@ help:
 help-all: ### also list the single checks, and what each needs
 	$(call describe,\#+)
 
-verify: fmt lint links logs deny features clippy doc ### check format, lints, links and dependencies
+verify: fmt lint links logs golden deny features clippy doc ### check format, lints, links and dependencies
 
 fix: $(LINTERS) ### format the code, and apply the linters' fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
@@ -46,7 +46,7 @@ test-costs: ## list the ten integration tests that have used the most CPU time i
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
 
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
-	librdkafka balancers stream-clients serializers senders rest-clients runtimes fluent-bit rust-guide
+	librdkafka balancers stream-clients serializers senders rest-clients runtimes fluent-bit rust-guide skew
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
 .PHONY: $(SOAK_PARTS) notices
@@ -157,8 +157,8 @@ senders: ## write with a real Alertmanager, syslog-ng and webhook libraries (Deb
 push: $(TOOLS)/push ## run the guide to push, and push through a rate limit of nginx to the Go SDK of CloudEvents (Python, Go; Debian: nginx-light)
 	$(TOOLS)/push/bin/python tests/checks/check-push $(ARGS)
 
-skew: ## upgrade three nodes, one after another, from the last tagged version or from FROM=commit
-	tests/checks/check-skew $(FROM)
+skew: ## upgrade three nodes under load from the last release, roll them back, and upgrade them again
+	tests/checks/check-skew
 
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
 	tests/checks/check-browser $(ARGS)
@@ -261,3 +261,6 @@ logs:
 
 links:
 	.ci/check-links
+
+golden: ## check that no golden file was recorded again
+	.ci/check-golden

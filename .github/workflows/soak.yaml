@@ -33,6 +33,7 @@ jobs:
           - { target: runtimes }
           - { target: fluent-bit }
           - { target: rust-guide }
+          - { target: skew }
     runs-on: ubuntu-24.04
     timeout-minutes: 330
     # The same system as in checks.yaml.
@@ -45,6 +46,8 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+          # `make skew` builds the last release.
+          fetch-depth: 0
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
           go-version: "1.26"

@@ -42,6 +42,7 @@ mod entry_nodes;
 mod error;
 mod event_reader;
 pub mod fault_proxy;
+pub mod golden;
 pub mod kafka;
 mod load;
 mod machine_load;

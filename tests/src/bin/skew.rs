@@ -1,30 +1,41 @@
-//! Upgrades a cluster from one version of Sluice to another while clients read and write. No
-//! request may fail, and no record may be lost or repeated.
+//! Upgrades a cluster from one version of Sluice to another, as `docs/operate/upgrade.md` says,
+//! while sessions, a queue and a writer work under access rules. No record and no job may be lost.
 //!
-//! The nodes run the binary that `SLUICE_TEST_NODE` names. This is a link that first points to the
-//! old version and then to the new one, so each node runs the new version after its restart.
+//! The nodes run the binary that `SLUICE_TEST_NODE` names. This is a link that points to one
+//! version after another, so each node changes its version when it restarts.
 
 #![forbid(unsafe_code)]
 
+use std::cell::Cell;
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use sluice_tests::{AllowedErrors, SeededRng, TestCluster, TestKafka, Traffic};
+use reqwest::Method;
+use serde_json::json;
+use sluice_tests::run_dir::RunDir;
+use sluice_tests::{
+    AllowedErrors, EntryNodes, QueueWorkload, SeededRng, TestCluster, TestKafka, Traffic,
+    eventually, unique,
+};
 
-/// The time that a node has to end.
+/// The time that a node has to end, or to vote again.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Upgrades three nodes from one version of Sluice to another while clients read and write
+const WORKERS: usize = 4;
+
+/// Upgrades three nodes, rolls them back, and upgrades them again, while clients read and write
 #[derive(Debug, Parser)]
 struct Args {
     /// The binary of the old version
     #[arg(long)]
     old: PathBuf,
+    /// The highest protocol version of the old version
+    #[arg(long)]
+    old_protocol: u32,
     /// The binary of the new version
     #[arg(long)]
     new: PathBuf,
@@ -34,42 +45,109 @@ struct Args {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn main() -> io::Result<()> {
     let arguments = Args::parse();
-    match upgrade_nodes(&arguments).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("cannot link {}: {error}", arguments.link.display());
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn upgrade_nodes(arguments: &Args) -> io::Result<()> {
+    let run = RunDir::create("skew").map_err(io::Error::other)?;
+    // Each node reads this file when it starts.
+    let environment = run.path().join("environment");
+    let protocol = arguments.old_protocol;
+    let held_back = format!("export SLUICE_CLUSTER__MAX_PROTOCOL_VERSION={protocol}");
+    fs::write(&environment, "")?;
     set_link(&arguments.link, &arguments.old)?;
+
     let kafka = TestKafka::shared().await;
-    let cluster = TestCluster::builder(kafka.bootstrap());
-    let cluster = cluster.env("SLUICE_DRAIN__LINGER", "2s").start().await;
+    let cluster = TestCluster::builder(kafka.bootstrap())
+        .env("SLUICE_DRAIN__LINGER", "2s")
+        .env("SLUICE_CLUSTER__SNAPSHOT_EVERY", 50)
+        .setup(&format!(". '{}'", environment.display()));
     let mut rng = SeededRng::from_env();
-    let traffic = Traffic::builder(&cluster, kafka);
+    let queue = QueueWorkload::start(cluster, kafka, WORKERS, &mut rng).await;
+    let cluster = queue.cluster();
+    let entry_nodes = queue.entry_nodes_with_key();
+    let traffic = Traffic::builder(cluster, kafka).entry_nodes(entry_nodes.clone());
     let traffic = traffic.members(3, 3).partitions(6).start(&mut rng).await;
     traffic.wait_for_new_records().await;
     println!("three nodes run the old version");
-    set_link(&arguments.link, &arguments.new)?;
-    for node in 0..cluster.nodes().len() {
-        cluster.terminate_behind_balancer(node).await;
-        let status = cluster.wait_for_exit(node, DEADLINE).await;
-        assert_eq!(status, Some(0), "node {node} did not end normally");
-        traffic.wait_for_polls(2).await;
-        cluster.restart(node).await;
-        traffic.wait_for_new_records().await;
-        println!("node {node} runs the new version");
-    }
-    traffic
-        .finish(&cluster, kafka, &AllowedErrors::none())
-        .await;
-    println!("no request failed, no record was lost or repeated");
+
+    let is_done = Cell::new(false);
+    let restarting = async {
+        for (version, binary, variables) in [
+            ("the new version, held back", &arguments.new, &*held_back),
+            ("the old version", &arguments.old, &*held_back),
+            ("the new version", &arguments.new, ""),
+        ] {
+            fs::write(&environment, variables)?;
+            set_link(&arguments.link, binary)?;
+            for node in 0..cluster.nodes().len() {
+                queue.during_outage(restart(cluster, node, &traffic)).await;
+                println!("node {node} runs {version}");
+            }
+        }
+        is_done.set(true);
+        io::Result::Ok(())
+    };
+    let writing = async { Ok(write_in_sequence(&entry_nodes, kafka, &is_done).await) };
+    let ((), transactions) = tokio::try_join!(restarting, writing)?;
+    println!("each of {transactions} transactions is stored once");
+    traffic.finish(cluster, kafka, &AllowedErrors::none()).await;
+    println!("no request of a session has failed, and no record was lost or repeated");
+    queue.finish(kafka, Vec::new()).await;
+    println!("no request of a worker has failed, and no job was lost");
     Ok(())
+}
+
+async fn restart(cluster: &TestCluster, node: usize, traffic: &Traffic) {
+    cluster.terminate_behind_balancer(node).await;
+    let status = cluster.wait_for_exit(node, DEADLINE).await;
+    assert_eq!(status, Some(0), "node {node} did not end normally");
+    traffic.wait_for_polls(2).await;
+    cluster.restart(node).await;
+    let admin = cluster.node(node).admin();
+    eventually(DEADLINE, "all nodes vote", async || {
+        let shown = admin.call(Method::GET, "/api/cluster", ()).await.response();
+        let nodes = shown["nodes"].as_array().into_iter().flatten();
+        let voters = nodes.filter(|it| it["role"] == "voter" || it["role"] == "leader");
+        voters.count() == cluster.nodes().len()
+    })
+    .await;
+    traffic.wait_for_new_records().await;
+}
+
+/// Writes numbered transactions until `is_done`, and checks that each is stored once. Sends each one
+/// twice, so that a node of either version must recognise what the other has written.
+async fn write_in_sequence(
+    entry_nodes: &EntryNodes,
+    kafka: &TestKafka,
+    is_done: &Cell<bool>,
+) -> u64 {
+    let topic = unique("invoices");
+    let created = kafka.create_topic(&topic, 1).await;
+    created.expect("Kafka creates the topic");
+    let writer = unique("writer");
+    let mut sequence = 0;
+    let mut pace = tokio::time::interval(Duration::from_millis(200));
+    while !is_done.get() {
+        pace.tick().await;
+        sequence += 1;
+        let body = json!({"writer": writer, "sequence": sequence,
+                          "records": [{"topic": topic, "key": "k", "value": sequence}]});
+        for _ in 0..2 {
+            eventually(DEADLINE, "the transaction is confirmed", async || {
+                let (_, client) = entry_nodes.next_client();
+                let result = client.call(Method::POST, "/api/transactions", &body).await;
+                match result.status() {
+                    None | Some(503 | 504) => false,
+                    Some(_) => result.expect(200)["outcome"].is_string(),
+                }
+            })
+            .await;
+        }
+    }
+    let stored = kafka.read_all(&topic).await.expect("Kafka responds");
+    let stored: Vec<&str> = stored.iter().map(|record| record.text()).collect();
+    let expected: Vec<String> = (1..=sequence).map(|it| it.to_string()).collect();
+    assert_eq!(stored, expected);
+    sequence
 }
 
 /// Makes the link point to the binary.

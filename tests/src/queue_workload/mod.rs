@@ -34,8 +34,8 @@ use crate::queue_checker::{
 };
 use crate::traffic::Producer;
 use crate::{
-    AccessFile, SeededRng, TestCluster, TestClusterBuilder, TestKafka, TestSchemaRegistry,
-    eventually, unique, wait,
+    AccessFile, EntryNodes, SeededRng, TestCluster, TestClusterBuilder, TestKafka,
+    TestSchemaRegistry, eventually, unique, wait,
 };
 use neighbours::Neighbours;
 pub use push::{EndpointOutage, PushWorkload};
@@ -175,9 +175,14 @@ impl QueueWorkload {
     /// # Panics
     /// If they cannot be created.
     pub async fn add_neighbours(&mut self, kafka: &TestKafka) {
-        let key = self.access.key(PRINCIPALS[0]);
-        let nodes = self.cluster.entry_nodes().with_key(key);
+        let nodes = self.entry_nodes_with_key();
         self.neighbours = Some(Neighbours::start(kafka, &nodes).await);
+    }
+
+    /// Returns the cluster's entry nodes for a principal that may read and write all topics.
+    pub fn entry_nodes_with_key(&self) -> EntryNodes {
+        let key = self.access.key(PRINCIPALS[0]);
+        self.cluster.entry_nodes().with_key(key)
     }
 
     /// Lets the workers repeat each acknowledgement until its result is known. From then on no node

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::producer::Producer;
 use super::{CommitPolicy, MemberMode, Traffic, TrafficMember, run_member};
 use crate::checker::{GroupStart, HistoryChecker, OffsetsByPartition};
-use crate::{SeededRng, TestCluster, TestKafka, unique};
+use crate::{EntryNodes, SeededRng, TestCluster, TestKafka, unique};
 
 /// Configures the producer and the group members of a test before their start. Created by
 /// [`Traffic::builder`].
@@ -18,6 +18,7 @@ use crate::{SeededRng, TestCluster, TestKafka, unique};
 #[must_use = "no request is sent before start()"]
 pub struct TrafficBuilder<'a> {
     cluster: &'a TestCluster,
+    entry_nodes: EntryNodes,
     kafka: &'a TestKafka,
     partitions: i32,
     with_cursor: usize,
@@ -34,6 +35,7 @@ impl<'a> TrafficBuilder<'a> {
     pub(super) fn new(cluster: &'a TestCluster, kafka: &'a TestKafka) -> Self {
         Self {
             cluster,
+            entry_nodes: cluster.entry_nodes().clone(),
             kafka,
             partitions: 4,
             with_cursor: 2,
@@ -44,6 +46,12 @@ impl<'a> TrafficBuilder<'a> {
             shared_topic: None,
             options: json!({}),
         }
+    }
+
+    /// Sends the requests with these clients, which may have an API key.
+    pub fn entry_nodes(mut self, entry_nodes: EntryNodes) -> Self {
+        self.entry_nodes = entry_nodes;
+        self
     }
 
     /// Sets the number of partitions. The default is 4.
@@ -125,9 +133,9 @@ impl<'a> TrafficBuilder<'a> {
         let mut entry_nodes = Vec::new();
         for number in 0..self.with_cursor + self.without {
             let nodes = if self.keeps_connections {
-                self.cluster.entry_nodes().with_kept_connection()
+                self.entry_nodes.with_kept_connection()
             } else {
-                self.cluster.entry_nodes().clone()
+                self.entry_nodes.clone()
             };
             let mut member = TrafficMember::new(
                 &checker,

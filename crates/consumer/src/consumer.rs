@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_kafka::Error;
+use sluice_kafka::member::DeletedRecords;
 use sluice_kafka::transaction::{TransactionOutcome, TransactionRecord};
 use sluice_types::{Offset, Offsets, Partition, Partitions, Timestamp, TopicName, TopicPartition};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
@@ -53,6 +54,8 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct Consumer {
     requests: mpsc::Sender<ConsumerRequest>,
     has_group: bool,
+    /// What the latest poll has passed.
+    deleted: watch::Sender<Vec<DeletedRecords>>,
 }
 
 impl Consumer {
@@ -76,6 +79,7 @@ impl Consumer {
         let consumer = Self {
             requests,
             has_group,
+            deleted: watch::Sender::default(),
         };
         match timeout(join, ready_reply).await {
             Ok(response) => response.unwrap_or_else(|_| Err(task_ended_error()))?,
@@ -116,7 +120,15 @@ impl Consumer {
         // Nothing may be awaited from here to the return: the worker must get the acknowledgement
         // exactly if the caller gets the records.
         let _ = batch.ack.send(());
+        self.deleted.send_replace(batch.deleted);
         Ok(batch.records)
+    }
+
+    /// Returns the offsets that the latest successful [`poll`](Self::poll) has passed because Kafka had
+    /// deleted their records, usually by retention. Reading continues at the oldest record that is
+    /// left, unless the offset reset is `None`.
+    pub fn deleted_records(&self) -> Vec<DeletedRecords> {
+        self.deleted.borrow().clone()
     }
 
     /// Commits the positions and returns the offsets that Kafka has acknowledged. A position is the

@@ -27,6 +27,7 @@ mod worker;
 
 pub use builder::ConsumerBuilder;
 pub use consumer::{Consumer, ConsumerRecord, RecordHeader};
+pub use sluice_kafka::member::DeletedRecords;
 pub use sluice_kafka::transaction::{TransactionOutcome, TransactionRecord};
 pub use sluice_kafka::{Error, RecordError, RecordMetadata};
 pub use sluice_types::{Offset, OffsetReset, Offsets, Partition, Timestamp, TopicName};

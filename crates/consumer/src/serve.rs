@@ -172,6 +172,9 @@ impl Worker {
         let Some(connection) = &self.member.connection else {
             return false;
         };
+        if connection.consumer.is_membership_in_doubt() {
+            return false;
+        }
         let mut collector = Collector::new(self.settings.max_records_per_partition);
         let summary = self.member.fetch_buffer.drain(
             &connection.consumer,
@@ -199,6 +202,7 @@ impl Worker {
         let response = match self.fatal_error() {
             None => Ok(PolledBatch {
                 records,
+                deleted: self.member.state.report_deleted(),
                 ack: delivered,
             }),
             Some(error) => Err(error),
@@ -302,12 +306,15 @@ impl Worker {
                 continue;
             }
             let (delivered, _) = oneshot::channel();
-            let records = Vec::new();
-            let empty = PolledBatch {
-                records,
-                ack: delivered,
+            let response = match &error {
+                Some(error) => Err(error.clone()),
+                None => Ok(PolledBatch {
+                    records: Vec::new(),
+                    deleted: self.member.state.report_deleted(),
+                    ack: delivered,
+                }),
             };
-            let _ = poll.reply.send(error.clone().map_or(Ok(empty), Err));
+            let _ = poll.reply.send(response);
         }
     }
 }

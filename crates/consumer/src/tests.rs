@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use sluice_kafka::Error;
-use sluice_kafka::mock_broker::{TOPIC, mock_broker};
+use sluice_kafka::mock_broker::{TOPIC, mock_broker, separate_coordinator};
 use sluice_types::OffsetReset;
-use tokio::time::timeout;
+use tokio::time::{interval, timeout};
 
 use super::Consumer;
 
@@ -71,4 +71,38 @@ async fn a_poll_fails_if_kafka_denies_the_commit_of_a_start() {
     assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
     broker.clear_request_errors(RDKafkaApiKey::OffsetCommit);
     consumer.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_without_its_coordinator_stops_at_the_session_timeout_even_in_a_rebalance() {
+    let broker = separate_coordinator::start("group");
+    let builder = Consumer::builder()
+        .bootstrap_servers(broker.bootstrap_servers())
+        .topics([TOPIC, separate_coordinator::DELETED_TOPIC])
+        .group_id("group")
+        .auto_offset_reset(OffsetReset::Earliest)
+        .auto_commit(true)
+        .auto_commit_interval(Duration::from_millis(100))
+        .property("session.timeout.ms", "6000")
+        .property("topic.metadata.refresh.interval.ms", "200")
+        .property("topic.metadata.propagation.max.ms", "0");
+    let consumer = builder.build().await.unwrap();
+    read_partition(&consumer, 0).await;
+    separate_coordinator::cut_off_in_rebalance(&broker);
+    let mut appends = interval(Duration::from_millis(500));
+    let reading = async {
+        loop {
+            appends.tick().await;
+            separate_coordinator::append(&broker);
+            let records = consumer.poll(Duration::from_secs(3)).await.unwrap();
+            if records.is_empty() {
+                return;
+            }
+        }
+    };
+    let stopped = timeout(Duration::from_secs(30), reading).await;
+    assert!(stopped.is_ok(), "the consumer still delivers records");
+    separate_coordinator::reconnect(&broker);
+    let records = consumer.poll(Duration::from_secs(90)).await.unwrap();
+    assert!(!records.is_empty(), "the consumer must continue");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use sluice_kafka::client::KafkaEvent;
 use sluice_kafka::member::{
-    GroupConnection, GroupMember, MemberSettings, RequestQueue, leave_group,
+    DeletedRecords, GroupConnection, GroupMember, MemberSettings, RequestQueue, leave_group,
 };
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::BlockingPool;
@@ -377,5 +377,6 @@ pub(crate) struct InFlightBatch {
 /// The records of one poll to the caller. They count as delivered when it sends `ack`.
 pub(crate) struct PolledBatch {
     pub(crate) records: Vec<ConsumerRecord>,
+    pub(crate) deleted: Vec<DeletedRecords>,
     pub(crate) ack: oneshot::Sender<()>,
 }

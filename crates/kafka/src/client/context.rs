@@ -23,6 +23,7 @@ use super::offset_lookup::partition_list;
 
 const OFFSET_COMMIT: i16 = 8;
 const OFFSET_FETCH: i16 = 9;
+const HEARTBEAT: i16 = 12;
 const SYNC_GROUP: i16 = 14;
 /// `SaslHandshake`, `ApiVersions` and `SaslAuthenticate`. After them, a connection can still fail
 /// without a further report that all brokers are down.
@@ -65,6 +66,8 @@ pub(crate) struct CallbackContext {
     pub(super) disconnected_at: Mutex<Option<Instant>>,
     /// What a member needs to join, or a consumer outside the group to commit.
     pub(super) permit: OnceLock<Weak<dyn Fn() -> bool + Send + Sync>>,
+    /// When the coordinator has last responded to a heartbeat or ended a rebalance.
+    pub(super) last_heartbeat: Mutex<Option<Instant>>,
     first_coordinator: OnceLock<i32>,
     pub(super) has_changed_coordinator: AtomicBool,
     refused_logins: RefusedLogins,
@@ -127,6 +130,10 @@ impl ResponseObserver for CallbackContext {
     fn observe(&self, api_key: i16, broker: Option<i32>) {
         if broker.is_some() && !HANDSHAKE.contains(&api_key) {
             *self.disconnected_at.lock() = None;
+        }
+        // A response to `JoinGroup` does not count: it may say that the group has removed the member.
+        if broker.is_some() && matches!(api_key, HEARTBEAT | SYNC_GROUP) {
+            *self.last_heartbeat.lock() = Some(Instant::now());
         }
         match (api_key, broker) {
             (OFFSET_COMMIT, None) => {

@@ -34,6 +34,9 @@ use crate::{Config, Error};
 /// The beginning of the names of topics that do not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
 
+/// The default of `session.timeout.ms` in librdkafka.
+const LIBRDKAFKA_MEMBER_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// A consumer that reads records from Kafka and commits offsets for a session. When it is dropped,
 /// the closer's threads close it, without leaving the group.
 pub struct KafkaConsumer {
@@ -41,6 +44,8 @@ pub struct KafkaConsumer {
     join_permit: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     parts: ClosedOnDrop<ConsumerParts>,
     pub(crate) group_id: String,
+    /// Its `session.timeout.ms`.
+    member_timeout: Duration,
 }
 
 struct ConsumerParts {
@@ -76,6 +81,9 @@ impl KafkaConsumer {
         let records = RecordQueue::new(consumer.shared())
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         let commits = CommitQueue::new(consumer.shared(), Box::new(wake));
+        let timeout_ms = config
+            .get("session.timeout.ms")
+            .and_then(|ms| ms.parse().ok());
         let parts = ConsumerParts {
             records,
             commits,
@@ -85,6 +93,7 @@ impl KafkaConsumer {
             join_permit: None,
             parts: ClosedOnDrop::new(parts, closer),
             group_id: config.get("group.id").unwrap_or_default().to_owned(),
+            member_timeout: timeout_ms.map_or(LIBRDKAFKA_MEMBER_TIMEOUT, Duration::from_millis),
         })
     }
 
@@ -214,6 +223,16 @@ impl KafkaConsumer {
     /// useless.
     pub(crate) fn assignment_lost(&self) -> bool {
         self.consumer().assignment_lost()
+    }
+
+    /// Returns whether the coordinator has not confirmed this member for `session.timeout.ms`. Other
+    /// members may then have its partitions, so no records may be delivered.
+    ///
+    /// librdkafka checks this only between rebalances. A cooperative member that loses its coordinator
+    /// during one, or begins one because a topic is deleted, goes on fetching for as long as that lasts.
+    pub fn is_membership_in_doubt(&self) -> bool {
+        let last_heartbeat = *self.consumer().context().last_heartbeat.lock();
+        last_heartbeat.is_some_and(|at| at.elapsed() >= self.member_timeout)
     }
 
     /// *Blocking.* Returns the group's committed offsets. Partitions without a commit are left out.

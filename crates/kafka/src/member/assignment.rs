@@ -50,7 +50,9 @@ impl<U> GroupMember<U> {
             held_since,
             out_of_range,
             leaderless,
+            committed,
         } = self.with_recreated(found);
+        self.state.note_found_commits(&committed);
         let assigned = match source {
             AssignmentSource::Group => consumer.assign(&starts),
             AssignmentSource::Client { .. } => consumer.assign_manually(&starts).map(|()| true),
@@ -90,6 +92,7 @@ impl<U> GroupMember<U> {
         self.handle_missing_starts(uncommitted_starts, leaderless, &out_of_range);
         self.status = AssignmentStatus::Assigned;
         self.assigned_at = Instant::now();
+        self.needs_first_auto_commit = self.state.is_manual();
         self.brokers_down = false;
         self.kafka_error = None;
         let generation = self.state.generation();
@@ -254,8 +257,10 @@ impl<U> GroupMember<U> {
             mut uncommitted_starts,
             out_of_range,
             leaderless,
+            committed,
             ..
         } = self.with_recreated(found);
+        self.state.note_found_commits(&committed);
         // A cursor of the client may have moved some of these partitions already.
         let positions = self.state.fetch_positions();
         let waits = |topic_partition: &TopicPartition| {

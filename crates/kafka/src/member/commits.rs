@@ -25,6 +25,9 @@ use crate::Error;
 
 /// How long an automatic commit may take.
 const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often auto-commit repeats the unchanged positions of manually assigned partitions. The lowest
+/// `offsets.retention.minutes` is 1.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why a group member commits offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -346,8 +349,12 @@ impl<U> GroupMember<U> {
 
     /// Returns the acknowledged offsets that auto-commit has not committed yet. The result is empty
     /// without auto-commit.
+    ///
+    /// In manually assigned partitions, it has the unchanged positions too. Kafka keeps the commits of
+    /// a group with members, but lets each commit of a group without members expire on its own.
     pub fn pending_auto_commit(&self) -> Offsets {
         match self.settings.auto_commit_interval {
+            Some(_) if self.state.is_manual() => self.state.acknowledged_positions(),
             Some(_) => self.state.uncommitted(),
             None => Offsets::new(),
         }
@@ -357,23 +364,36 @@ impl<U> GroupMember<U> {
     /// records.
     pub fn final_auto_commit(&self) -> Offsets {
         match self.settings.auto_commit_interval {
-            Some(_) if self.state.is_streamed() => self.state.uncommitted(),
+            Some(_) if self.state.is_streamed() => self.pending_auto_commit(),
+            Some(_) if self.state.is_manual() => {
+                let mut positions = self.state.acknowledged_positions();
+                positions.append(self.state.delivered_offsets());
+                positions
+            }
             Some(_) => self.state.uncommitted_delivered(),
             None => Offsets::new(),
         }
     }
 
-    /// Returns whether the interval of auto-commit has passed and there is something to commit.
+    /// Returns whether the interval of auto-commit has passed and there is something to commit. The
+    /// starts of manually assigned partitions are committed at once.
     pub(super) fn is_auto_commit_due(&self) -> bool {
-        let has_passed = |interval| self.last_auto_commit.elapsed() >= interval;
+        let Some(interval) = self.settings.auto_commit_interval else {
+            return false;
+        };
+        let elapsed = self.last_auto_commit.elapsed();
+        let has_offsets = || {
+            (self.state.is_manual() && elapsed >= RENEWAL_INTERVAL)
+                || !self.state.uncommitted().is_empty()
+        };
         self.is_assigned()
-            && self.settings.auto_commit_interval.is_some_and(has_passed)
-            && !self.state.uncommitted().is_empty()
+            && (self.needs_first_auto_commit || (elapsed >= interval && has_offsets()))
     }
 
     /// Commits the acknowledged records, if there are some.
     pub fn auto_commit(&mut self) -> Option<BoxFuture<'static, CommitResult>> {
         self.last_auto_commit = Instant::now();
+        self.needs_first_auto_commit = false;
         let uncommitted = self.pending_auto_commit();
         let until = Instant::now() + AUTO_COMMIT_TIMEOUT;
         (!uncommitted.is_empty()).then(|| self.commit(uncommitted, until))

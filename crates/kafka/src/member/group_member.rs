@@ -27,6 +27,9 @@ const FIRST_FETCH_TIME: Duration = Duration::from_secs(1);
 /// The ids of topics in Kafka, or the error of the request for them.
 pub type TopicIdsResult = Result<BTreeMap<TopicName, TopicId>, Error>;
 
+/// A function that returns the partitions in which earlier members of the group had commits.
+pub type RememberedPartitions = Arc<dyn Fn() -> Arc<Partitions> + Send + Sync>;
+
 /// The settings that say how a group member reads records and commits offsets.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberSettings {
@@ -56,6 +59,8 @@ pub struct GroupMember<U> {
     pub settings: MemberSettings,
     /// The metadata that decides where partitions start, besides the group's committed offsets.
     pub metadata: SessionMetadata,
+    /// `None` if the member's user remembers nothing of its group.
+    pub remembered_partitions: Option<RememberedPartitions>,
     /// The Kafka consumer; `None` until there is one.
     pub connection: Option<Arc<GroupConnection>>,
     pub status: AssignmentStatus,
@@ -82,6 +87,8 @@ pub struct GroupMember<U> {
     node_kafka: Option<Arc<Kafka>>,
     pub span: tracing::Span,
     pub(super) last_auto_commit: Instant,
+    /// Partitions were assigned manually, and auto-commit has not run since.
+    pub(super) needs_first_auto_commit: bool,
     /// When the ids of its topics were last fetched for a check.
     pub(super) last_topic_check: Option<Instant>,
 }
@@ -103,6 +110,7 @@ impl<U> GroupMember<U> {
             unsubscribed: Partitions::new(),
             settings,
             metadata,
+            remembered_partitions: None,
             connection: None,
             status: AssignmentStatus::Joining,
             fetch_buffer: FetchBuffer::default(),
@@ -117,6 +125,7 @@ impl<U> GroupMember<U> {
             node_kafka,
             span,
             last_auto_commit: Instant::now(),
+            needs_first_auto_commit: false,
             last_topic_check: None,
         }
     }
@@ -143,6 +152,8 @@ impl<U> GroupMember<U> {
             node_kafka: self.node_kafka.clone(),
             settings: self.settings,
             seek_seq: self.state.seek_seq(),
+            committed_partitions: self.state.committed_partitions().clone(),
+            remembered_partitions: self.remembered_partitions.clone(),
             span: self.span.clone(),
         }
     }

@@ -49,7 +49,8 @@ pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
 pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
-    AssignmentStatus, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
+    AssignmentStatus, GroupMember, MemberSettings, RememberedPartitions, TopicIdsResult,
+    no_broker_error,
 };
 pub use ops::{
     MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition,
@@ -59,7 +60,7 @@ pub use start::SessionMetadata;
 pub use start_finder::{
     AssignmentError, FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY, StartFinder, start_overrides_at,
 };
-pub use state::{PolledRange, TransactionInput, split_assigned};
+pub use state::{DeletedRecords, PolledRange, TransactionInput, split_assigned};
 pub(crate) use topic_ids::ignore_refusal;
 pub use topic_ids::{TopicIdChanges, compare_topic_ids, recorded_topic_ids};
 pub use transaction::TransactionResult;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{Offset, OffsetReset, Offsets, PartitionMap, Partitions};
+use sluice_types::{Offset, Offsets, PartitionMap, Partitions};
 use tokio::time::Instant;
 
 use super::connection::GroupConnection;
@@ -110,12 +110,6 @@ impl<U> GroupMember<U> {
         let positions = self.state.fetch_positions();
         let known = self.metadata.known_topics.clone();
         let blocking = self.blocking.clone();
-        let mut starts = Offsets::new();
-        if self.settings.offset_reset == OffsetReset::Latest && self.settings.has_group {
-            let delivered = self.state.delivered_offsets();
-            starts = positions.clone();
-            starts.retain(|topic_partition, _| !delivered.contains(topic_partition));
-        }
         let fetching = async move {
             let changes = ids.await.map(|ids| compare_topic_ids(&ids, &known));
             let bounds = match changes {
@@ -125,11 +119,8 @@ impl<U> GroupMember<U> {
                 Ok(_) => {
                     let mut requested = positions.clone();
                     requested.retain(|topic_partition, _| suspects.contains(topic_partition));
-                    let asking = blocking.run(move || {
-                        let bounds =
-                            connection.bounds_for_positions(&requested, REQUEST_TIMEOUT)?;
-                        end_at_missed_commits(&connection, &starts, bounds)
-                    });
+                    let asking = blocking
+                        .run(move || connection.bounds_for_positions(&requested, REQUEST_TIMEOUT));
                     asking.await.unwrap_or_else(|error| Err(error.into()))
                 }
                 Err(error) => Err(error),
@@ -147,7 +138,7 @@ impl<U> GroupMember<U> {
         Some(fetching.boxed())
     }
 
-    /// Applies the reset policy to the positions that are outside their logs.
+    /// Moves the positions that are outside their logs, unless the reset policy is `none`.
     pub(super) fn reset_out_of_range(
         &mut self,
         suspects: &Partitions,
@@ -182,8 +173,16 @@ impl<U> GroupMember<U> {
             );
             match target {
                 ResetTarget::Unchanged => {}
-                ResetTarget::Earliest => drop(targets.insert(&topic_partition, bounds.first)),
+                ResetTarget::AfterDeleted => {
+                    self.state.skip_deleted(&topic_partition, bounds.first);
+                    targets.insert(&topic_partition, bounds.first);
+                }
+                ResetTarget::Earliest => {
+                    self.state.reset(&topic_partition, bounds.first);
+                    targets.insert(&topic_partition, bounds.first);
+                }
                 ResetTarget::AfterCommit(offset) => {
+                    self.state.reset(&topic_partition, offset);
                     targets.insert(&topic_partition, offset);
                     starts.insert(&topic_partition, offset);
                 }
@@ -198,7 +197,6 @@ impl<U> GroupMember<U> {
         }
         let mut moved = targets.clone();
         moved.retain(|topic_partition, offset| positions.get(topic_partition) != Some(offset));
-        self.state.reset(&moved);
         self.fetch_buffer.discard(&moved.partitions());
         if self.settings.has_group && !starts.is_empty() {
             self.pause_until_committed(&starts.partitions());
@@ -260,27 +258,4 @@ impl<U> GroupMember<U> {
             self.resume(&self.state.resumable());
         }
     }
-}
-
-/// A start before the log may be an old commit from a stale coordinator. If the group has a later one
-/// in the log, that replaces the end, so that the policy `latest` skips no record after it.
-fn end_at_missed_commits(
-    connection: &GroupConnection,
-    starts: &Offsets,
-    mut bounds: PartitionMap<LogBounds>,
-) -> Result<PartitionMap<LogBounds>, Error> {
-    if !connection.may_have_missed_commits() {
-        return Ok(bounds);
-    }
-    let mut expired = starts.clone();
-    expired.retain(|at, start| bounds.get(at).is_some_and(|log| *start < log.first));
-    let commits = connection.confirmed_commits(&expired.partitions(), REQUEST_TIMEOUT)?;
-    for (at, commit) in commits.valid.iter() {
-        if let Some(log) = bounds.get_mut(&at)
-            && (log.first..log.end).contains(&commit.offset)
-        {
-            log.end = commit.offset;
-        }
-    }
-    Ok(bounds)
 }

@@ -39,11 +39,14 @@ pub(crate) struct StartInputs<'a> {
     /// Whether the partition has appeared since the group began to read, or replaces one that the
     /// group has read.
     pub is_new: bool,
+    /// Whether the group is known to have had a commit in the partition.
+    pub had_commit: bool,
 }
 
 /// Decides where a partition starts. The first of these counts: the position from the previous
 /// owner, if it is still valid; the start override, if it is still valid; the committed offset; the
-/// reset policy. With a policy other than `none`, a new partition starts at its beginning.
+/// reset policy. `latest` applies only where the group begins to read: a new partition, and one whose
+/// commit has expired, start at the oldest record.
 pub(crate) fn decide_start(
     inputs: StartInputs<'_>,
     creation_stamp: CreationStamp,
@@ -58,8 +61,7 @@ pub(crate) fn decide_start(
     if let Some(start_override) = inputs.start_override
         && is_valid(start_override, inputs.committed, creation_stamp)
     {
-        // The offset 0 also stands for a start in a recreated topic that was not known. If Kafka
-        // has deleted the first records since, the policy `latest` would skip all others.
+        // The offset 0 also stands for a start in a recreated topic that was not known.
         return if start_override.offset == Offset::ZERO && starts_at_beginning {
             StartPosition::Earliest
         } else {
@@ -69,9 +71,12 @@ pub(crate) fn decide_start(
     if let Some(committed) = inputs.committed {
         return StartPosition::Offset(committed.offset);
     }
+    let overrides = [inputs.handed_over, inputs.start_override];
+    let has_expired = inputs.had_commit
+        || (overrides.into_iter().flatten()).any(|start| start.commit_at_write.is_some());
     match offset_reset {
-        _ if starts_at_beginning => StartPosition::Earliest,
         OffsetReset::Earliest => StartPosition::Earliest,
+        OffsetReset::Latest if inputs.is_new || has_expired => StartPosition::Earliest,
         OffsetReset::Latest => StartPosition::Latest,
         OffsetReset::None => StartPosition::NoOffset,
     }
@@ -99,7 +104,9 @@ fn is_valid(
 pub(crate) enum ResetTarget {
     /// At its position, which is inside the log.
     Unchanged,
-    /// At the oldest record.
+    /// At the oldest record, because Kafka has deleted those from the position up to it.
+    AfterDeleted,
+    /// At the oldest record, because the position is beyond the log.
     Earliest,
     /// At this offset, once it is committed: after the newest record, or where reading last
     /// started.
@@ -111,9 +118,8 @@ pub(crate) enum ResetTarget {
 /// Decides where a partition continues that has been read over `read_range` since reading last
 /// started.
 ///
-/// If the position is not the end of that range, it has gone back: to an older cursor that the
-/// client sent again, to a committed offset, or to the start of a lost response. The records that
-/// were delivered after it must not be skipped, as far as the log still has them.
+/// A position beyond the log may be that of a cursor from the time when the log was longer. The
+/// records that were delivered since must then not be skipped.
 pub(crate) fn decide_reset(
     position: Offset,
     read_range: &RangeInclusive<Offset>,
@@ -123,6 +129,8 @@ pub(crate) fn decide_reset(
     let log = bounds.first..=bounds.end;
     match offset_reset {
         _ if log.contains(&position) => ResetTarget::Unchanged,
+        OffsetReset::None => ResetTarget::OutOfRange,
+        _ if position < bounds.first => ResetTarget::AfterDeleted,
         OffsetReset::Earliest => ResetTarget::Earliest,
         OffsetReset::Latest if position != *read_range.end() && log.contains(read_range.end()) => {
             ResetTarget::AfterCommit(bounds.first.max(*read_range.start()))
@@ -133,7 +141,6 @@ pub(crate) fn decide_reset(
             ResetTarget::AfterCommit(*read_range.start())
         }
         OffsetReset::Latest => ResetTarget::AfterCommit(bounds.end),
-        OffsetReset::None => ResetTarget::OutOfRange,
     }
 }
 

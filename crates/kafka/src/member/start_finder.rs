@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::commits::GroupCommits;
 use super::connection::GroupConnection;
-use super::group_member::{MemberSettings, TopicIdsResult};
+use super::group_member::{MemberSettings, RememberedPartitions, TopicIdsResult};
 use super::start::{self, StartInputs, StartPosition};
 use super::state::OutOfRange;
 use super::topic_ids::{TopicIdChanges, compare_topic_ids, ignore_refusal, recorded_topic_ids};
@@ -58,6 +58,8 @@ pub struct FoundStarts {
     pub out_of_range: PartitionMap<OutOfRange>,
     /// Partitions whose log is not available now. Their entry in `starts` has no meaning.
     pub leaderless: Partitions,
+    /// Partitions in which the group has a commit.
+    pub committed: Partitions,
 }
 
 /// A search for where partitions start, while the member can do other things.
@@ -66,6 +68,9 @@ pub struct StartFinder {
     pub(super) node_kafka: Option<Arc<Kafka>>,
     pub(super) settings: MemberSettings,
     pub(super) seek_seq: SeekSeq,
+    /// The partitions in which the member has found or made a commit.
+    pub(super) committed_partitions: Partitions,
+    pub(super) remembered_partitions: Option<RememberedPartitions>,
     pub(super) span: tracing::Span,
 }
 
@@ -91,8 +96,10 @@ impl StartFinder {
                     sleep(RETRY_DELAY).await;
                 }
                 Ok(mut found) => {
-                    let starts = found.uncommitted_starts;
-                    found.uncommitted_starts = self.commit_starts(connection, starts).await;
+                    let starts = found.uncommitted_starts.clone();
+                    let committed = self.commit_starts(connection, starts).await;
+                    (found.uncommitted_starts).retain(|at, _| !committed.contains(at));
+                    found.committed.extend(committed.iter());
                     return Ok(found);
                 }
                 Err(refused @ Error::AccessDenied(_)) => return Err(refused),
@@ -151,12 +158,15 @@ impl StartFinder {
         // If Kafka has not returned the id of a topic, the recorded id is used.
         let recorded = recorded_topic_ids(partitions, &metadata.known_topics);
         connection.note_topic_ids(&recorded);
+        let remembered = self.remembered_partitions.as_ref();
+        let remembered = remembered.map(|read| read()).unwrap_or_default();
         let decide = |at: &TopicPartition, commits: &GroupCommits| {
             let inputs = StartInputs {
                 handed_over: handover.and_then(|previous| previous.start_overrides.get(at)),
                 start_override: metadata.start_overrides.get(at),
                 committed: commits.valid.get(at),
                 is_new: commits.outdated.contains(at) || is_new(at, metadata),
+                had_commit: self.committed_partitions.contains(at) || remembered.contains(at),
             };
             start::decide_start(inputs, creation_stamp, self.settings.offset_reset)
         };
@@ -181,6 +191,7 @@ impl StartFinder {
                 .map_or_else(Offsets::new, |previous| previous.first_uncommitted.clone()),
             held_since: handover
                 .map_or_else(HeldSince::default, |previous| previous.held_since.clone()),
+            committed: commits.valid.partitions(),
             ..FoundStarts::default()
         };
         for topic_partition in partitions.iter() {
@@ -296,19 +307,15 @@ impl StartFinder {
     }
 
     /// Commits starts, such as those at the end of a log, so that they apply to the whole group and
-    /// survive every crash. Returns those that could not be committed.
-    async fn commit_starts(&self, connection: &Arc<GroupConnection>, starts: Offsets) -> Offsets {
-        if starts.is_empty() {
-            return starts;
-        }
+    /// survive every crash. Returns the partitions in which that has succeeded.
+    async fn commit_starts(
+        &self,
+        connection: &Arc<GroupConnection>,
+        starts: Offsets,
+    ) -> Partitions {
         let until = Instant::now() + REQUEST_TIMEOUT;
-        let commit_result = connection
-            .commit_and_wait(starts.clone(), self.seek_seq, until)
-            .await;
-        let mut not_committed = starts;
-        not_committed
-            .retain(|topic_partition, _| !commit_result.committed.contains(topic_partition));
-        not_committed
+        let committing = connection.commit_and_wait(starts, self.seek_seq, until);
+        committing.await.committed.partitions()
     }
 
     /// Compares topic ids with the known ones, then finds the starts of an assignment. Returns the

@@ -90,7 +90,7 @@ fn bounds_fetched(member: &GroupMember<()>, known: &[i32]) -> MemberOpResult {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_position_outside_the_log_is_reset_after_a_commit() {
+async fn a_position_beyond_the_log_is_reset_after_a_commit() {
     let mut member = member(OffsetReset::Latest, &offsets([(0, 50), (1, 15), (2, 50)]));
     let effects = member.apply(bounds_fetched(&member, &[0, 1]));
     assert!(effects.refusal.is_none() && effects.commit.is_none());
@@ -259,6 +259,25 @@ async fn acknowledged_records_are_committed_after_the_interval() {
         },
     );
     assert!(member.auto_commit().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unchanged_positions_of_a_manual_assignment_are_committed_before_they_can_expire() {
+    let starts = offsets([(0, 5), (1, 7)]);
+    let mut member = member(OffsetReset::Latest, &starts);
+    member.state.assign_manually(&starts, 1);
+    member.state.set_committed(&starts);
+    member.state.accept_record(0, offset(5));
+    member.state.add_to_response(0, offset(5));
+    let number = member.state.begin_delivery();
+    member.complete_delivery(number, true);
+    advance(AUTO_COMMIT_INTERVAL).await;
+    assert!(!member.is_auto_commit_due(), "nothing is acknowledged");
+    let shortest_retention = Duration::from_secs(60);
+    advance(shortest_retention / 2).await;
+    assert!(member.is_auto_commit_due());
+    assert_eq!(member.pending_auto_commit(), starts);
+    assert_eq!(member.final_auto_commit(), offsets([(0, 6), (1, 7)]));
 }
 
 #[tokio::test]

@@ -56,6 +56,7 @@ fn inputs<'a>(
         start_override,
         committed,
         is_new: false,
+        had_commit: false,
     }
 }
 
@@ -138,7 +139,19 @@ fn an_override_is_valid_until_the_next_commit() {
         inputs(Some(&start_override), Some(&commit(5, "another"))),
         StartPosition::Offset(offset(5)),
     );
-    check(inputs(Some(&start_override), None), StartPosition::Latest);
+}
+
+#[test]
+fn a_partition_whose_commit_has_expired_starts_at_its_oldest_record() {
+    let remembered = StartInputs {
+        had_commit: true,
+        ..inputs(None, None)
+    };
+    check(remembered, StartPosition::Earliest);
+    let strict = decide_start(remembered, creation_stamp(), OffsetReset::None);
+    assert_eq!(strict, StartPosition::NoOffset);
+    let start_override = seek_override(100, 1, Some(commit(5, "")));
+    check(inputs(Some(&start_override), None), StartPosition::Earliest);
 }
 
 #[test]
@@ -221,7 +234,7 @@ fn a_handover_is_valid_until_the_next_commit() {
         now(Some(&start_override), Some(&later)),
         StartPosition::Offset(offset(50)),
     );
-    check(now(None, None), StartPosition::Latest);
+    check(now(None, None), StartPosition::Earliest);
     // A commit that was sent before the last seek, and arrived after the handover.
     let late = own_commit(7, 0);
     check(
@@ -231,21 +244,30 @@ fn a_handover_is_valid_until_the_next_commit() {
 }
 
 #[test]
-fn a_position_outside_the_log_follows_the_policy() {
+fn only_a_position_beyond_the_log_can_go_to_its_end() {
     let bounds = LogBounds {
         first: offset(10),
         end: offset(20),
     };
-    for (offset_reset, outside) in [
-        (OffsetReset::Earliest, ResetTarget::Earliest),
-        (OffsetReset::Latest, ResetTarget::AfterCommit(offset(20))),
-        (OffsetReset::None, ResetTarget::OutOfRange),
+    let at_end = ResetTarget::AfterCommit(offset(20));
+    for (offset_reset, below, beyond) in [
+        (
+            OffsetReset::Earliest,
+            ResetTarget::AfterDeleted,
+            ResetTarget::Earliest,
+        ),
+        (OffsetReset::Latest, ResetTarget::AfterDeleted, at_end),
+        (
+            OffsetReset::None,
+            ResetTarget::OutOfRange,
+            ResetTarget::OutOfRange,
+        ),
     ] {
         for (position, expected) in [
-            (9, outside),
+            (9, below),
             (10, ResetTarget::Unchanged),
             (20, ResetTarget::Unchanged),
-            (21, outside),
+            (21, beyond),
         ] {
             let read_range = offset(5)..=offset(30);
             assert_eq!(
@@ -257,7 +279,7 @@ fn a_position_outside_the_log_follows_the_policy() {
 }
 
 #[test]
-fn a_cursor_outside_the_log_restarts_at_the_last_start() {
+fn a_cursor_beyond_the_log_restarts_at_the_last_start() {
     let bounds = LogBounds {
         first: offset(10),
         end: offset(20),
@@ -266,26 +288,10 @@ fn a_cursor_outside_the_log_restarts_at_the_last_start() {
         let read_range = offset(started)..=offset(reached);
         decide_reset(offset(position), &read_range, bounds, OffsetReset::Latest)
     };
-    assert_eq!(from(5, 15, 18), ResetTarget::AfterCommit(offset(15)));
     // The log was longer when the client got the cursor.
     assert_eq!(from(500, 15, 18), ResetTarget::AfterCommit(offset(15)));
     // The log no longer has the start of the range.
-    assert_eq!(from(5, 9, 18), ResetTarget::AfterCommit(offset(10)));
+    assert_eq!(from(500, 9, 18), ResetTarget::AfterCommit(offset(10)));
     // The position has not gone back.
     assert_eq!(from(25, 15, 25), ResetTarget::AfterCommit(offset(20)));
-}
-
-#[test]
-fn a_deleted_offset_restarts_at_the_first_record_left() {
-    let bounds = LogBounds {
-        first: offset(10),
-        end: offset(20),
-    };
-    let from = |committed, reached| {
-        let read_range = offset(committed)..=offset(reached);
-        decide_reset(offset(committed), &read_range, bounds, OffsetReset::Latest)
-    };
-    assert_eq!(from(5, 18), ResetTarget::AfterCommit(offset(10)));
-    // Nothing was read since the start, and all of it is gone.
-    assert_eq!(from(5, 5), ResetTarget::AfterCommit(offset(20)));
 }

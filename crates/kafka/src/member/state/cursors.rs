@@ -34,6 +34,7 @@ impl SubscriptionState {
                 partition.client_position = partition.confirmed_position();
             }
             let resumed_at = from_cursor.unwrap_or(partition.client_position);
+            let goes_back = from_cursor.is_none() || resumed_at < partition.returned_position;
             if partition.returned_position != resumed_at {
                 seek_to.insert(&partition.topic_partition, resumed_at);
                 partition.fetch_position = resumed_at;
@@ -42,6 +43,9 @@ impl SubscriptionState {
             }
             partition.position = resumed_at;
             partition.returned_position = resumed_at;
+            if goes_back {
+                partition.report_deletion_again();
+            }
             // Records must not be committed before they are delivered again.
             partition.delivered =
                 from_cursor.or(partition.delivered.map(|end| end.min(resumed_at)));

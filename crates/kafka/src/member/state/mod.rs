@@ -7,6 +7,7 @@
 //! between `returned_position` and `fetch_position` are buffered.
 
 mod cursors;
+mod deleted_records;
 mod partition_state;
 mod responses;
 mod topic_numbers;
@@ -24,6 +25,7 @@ use sluice_types::{
 
 use topic_numbers::TopicNumbers;
 
+pub use deleted_records::DeletedRecords;
 pub(crate) use partition_state::{OutOfRange, PartitionState};
 pub(crate) use transaction_input::Decision;
 pub use transaction_input::{PolledRange, TransactionInput};
@@ -50,6 +52,8 @@ pub struct SubscriptionState {
     uses_cursors: bool,
     /// Whether a stream has asked for records since the client last did.
     is_streamed: bool,
+    /// The partitions in which the member has found or made a commit, also those that it has lost.
+    committed_partitions: Partitions,
 }
 
 impl SubscriptionState {
@@ -73,6 +77,7 @@ impl SubscriptionState {
             in_flight: None,
             uses_cursors: false,
             is_streamed: false,
+            committed_partitions: Partitions::new(),
         }
     }
 
@@ -201,12 +206,17 @@ impl SubscriptionState {
     }
 
     /// Returns the positions at which the next owner continues. For a stream, they are those that
-    /// its client has confirmed.
+    /// its client has confirmed. If no response has named deleted records yet, the next owner finds
+    /// them again.
     pub fn handover_positions(&self) -> Offsets {
         self.positions().map(|topic_partition, &position| {
-            match self.partition_state(topic_partition) {
-                Some(partition) if self.is_streamed => partition.confirmed_position().min(position),
-                _ => position,
+            let Some(partition) = self.partition_state(topic_partition) else {
+                return position;
+            };
+            match partition.unreported_deletion() {
+                Some(deleted) => deleted.start,
+                None if self.is_streamed => partition.confirmed_position().min(position),
+                None => position,
             }
         })
     }
@@ -418,14 +428,12 @@ impl SubscriptionState {
             .is_some_and(|it| it.committed.is_some())
     }
 
-    /// Starts partitions at other offsets, because their positions were outside the log.
-    pub(crate) fn reset(&mut self, targets: &Offsets) {
-        self.start_at(targets);
-        for (topic_partition, _) in targets.iter() {
-            if let Some(partition) = self.partition_state_mut(&topic_partition) {
-                partition.is_reset = true;
-                partition.forget_responses();
-            }
+    /// Starts a partition at another offset, because its position was outside the log.
+    pub(crate) fn reset(&mut self, at: &TopicPartition, start: Offset) {
+        self.start_at(&Offsets::from_iter([(at.clone(), start)]));
+        if let Some(partition) = self.partition_state_mut(at) {
+            partition.is_reset = true;
+            partition.forget_responses();
         }
     }
 
@@ -486,6 +494,11 @@ impl SubscriptionState {
         })
     }
 
+    /// Returns what auto-commit may commit in each partition, whether or not it has changed.
+    pub(crate) fn acknowledged_positions(&self) -> Offsets {
+        self.collect_offsets(PartitionState::acknowledged_position)
+    }
+
     /// Returns the offsets of all records that are delivered and not committed, including the
     /// latest response, which the client has not acknowledged yet.
     pub fn uncommitted_delivered(&self) -> Offsets {
@@ -504,10 +517,22 @@ impl SubscriptionState {
     /// Notes the offsets that the broker has committed.
     pub(crate) fn set_committed(&mut self, offsets: &Offsets) {
         for (topic_partition, offset) in offsets.iter() {
-            if let Some(partition) = self.partition_state_mut(&topic_partition) {
-                partition.committed = Some(*offset);
+            if let Some(partition) = self.partition_state_mut(&topic_partition)
+                && partition.committed.replace(*offset).is_none()
+            {
+                self.committed_partitions.insert(topic_partition);
             }
         }
+    }
+
+    /// Notes that the group had commits in these partitions when they were assigned.
+    pub(crate) fn note_found_commits(&mut self, partitions: &Partitions) {
+        self.committed_partitions.extend(partitions.iter());
+    }
+
+    /// Returns the partitions in which the member has found or made a commit. They only get more.
+    pub fn committed_partitions(&self) -> &Partitions {
+        &self.committed_partitions
     }
 }
 

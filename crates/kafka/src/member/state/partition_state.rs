@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use sluice_types::{Offset, SeekSeq, TopicPartition};
 
+use super::deleted_records::DeletedRange;
 use crate::Error;
 use crate::client::LogBounds;
 
@@ -41,7 +42,7 @@ pub struct PartitionState {
     /// Where reading last started: at an assignment, a seek, or a reset.
     pub(super) read_start: Offset,
     /// As `read_start`, but a rewind also moves it forward, and after a handover it is the first
-    /// record that is not committed. Only operators see it.
+    /// record that is not committed.
     pub(super) began_at: Offset,
     /// The offset after the last record that was fetched since `read_start` was set.
     pub(super) read_end: Offset,
@@ -67,6 +68,8 @@ pub struct PartitionState {
     pub(super) in_response: Option<ResponseRecords>,
     /// Offsets without records, found after the last record that was taken.
     pub(super) gap: Range<Offset>,
+    /// The records that Kafka had deleted, if reading last started after them for this reason.
+    pub(super) deleted: Option<DeletedRange>,
 }
 
 impl PartitionState {
@@ -98,6 +101,7 @@ impl PartitionState {
             is_rewinding: false,
             in_response: None,
             gap: start..start,
+            deleted: None,
         }
     }
 
@@ -109,6 +113,15 @@ impl PartitionState {
     /// Returns the offset that this owner has committed last, or else where it began to read.
     pub fn last_commit(&self) -> Offset {
         self.committed.unwrap_or(self.began_at)
+    }
+
+    /// Returns the offset before which the reader is done with all records, even if it has got none.
+    /// `None` while that is not known.
+    pub(super) fn acknowledged_position(&self) -> Option<Offset> {
+        let has_start = !self.start_uncommitted
+            && !self.is_out_of_range()
+            && self.unreported_deletion().is_none();
+        self.acknowledged.or(has_start.then(|| self.last_commit()))
     }
 
     /// Returns the offset before which the client certainly has all records: it has sent a cursor
@@ -143,6 +156,7 @@ impl PartitionState {
         self.committed = None;
         self.out_of_range = None;
         self.gap = start..start;
+        self.deleted = None;
     }
 
     /// Returns how far the session can ever have delivered, if this owner knows that.

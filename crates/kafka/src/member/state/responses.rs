@@ -179,6 +179,7 @@ impl SubscriptionState {
             if let Some(partition) = self.partition_state_mut(&topic_partition) {
                 partition.returned_position = partition.position;
                 partition.fetch_position = partition.position;
+                partition.report_deletion_again();
                 seek_to.insert(&topic_partition, partition.position);
             }
         }

@@ -189,7 +189,7 @@ fn a_cursor_from_before_a_reset_does_not_move_the_position_out_of_the_log() {
     let before = state.next_cursor();
     // The topic was created again. An empty response that was in flight returned the offset 500
     // again.
-    state.reset(&offsets(&[(0, 20)]));
+    state.reset(&topic_partition(0), offset(20));
     assert!(state.resume_after(&before).is_empty());
     let number = response_up_to(&mut state, 25);
     state.complete_delivery(number, true);

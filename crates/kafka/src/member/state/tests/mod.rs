@@ -1,6 +1,7 @@
 //! These tests check the positions of a member after responses, seeks and rebalances.
 
 mod cursors;
+mod deleted_records;
 mod partitions;
 mod responses;
 

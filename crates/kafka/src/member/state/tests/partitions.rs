@@ -112,7 +112,7 @@ fn after_a_reset_nothing_of_before_is_committed() {
     state.acknowledge_delivered();
     assert_eq!(state.uncommitted(), offsets(&[(0, 15)]));
     let end = offsets(&[(0, 500)]);
-    state.reset(&end);
+    state.reset(&topic_partition(0), offset(500));
     state.set_committed(&end);
     assert!(state.uncommitted().is_empty());
     assert!(state.delivered_offsets().is_empty());

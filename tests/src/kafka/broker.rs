@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::client_proxy::ClientProxy;
 use super::jars::Jars;
-use super::settings::{self, Listeners, SharedSettings};
+use super::settings::{self, Listeners, SEPARATE_CONTROLLER, SharedSettings};
 use crate::fault_proxy::FaultProxy;
 use crate::ports::ReservedPort;
 use crate::process::{self, ChildProcess};
@@ -66,6 +66,27 @@ pub(crate) struct BrokerSetup {
     pub(crate) heap_mib: u32,
 }
 
+impl BrokerSetup {
+    /// Returns the settings of a controller that is not a broker, and has only this port.
+    pub(crate) fn of_controller(port: ReservedPort) -> Self {
+        Self {
+            id: SEPARATE_CONTROLLER,
+            listeners: Listeners {
+                plain: port.number(),
+                controller: port.number(),
+                sasl: None,
+                proxied: None,
+                replication: None,
+            },
+            ports: vec![port],
+            client_proxy: None,
+            controller_link: None,
+            replication_link: None,
+            heap_mib: 128,
+        }
+    }
+}
+
 impl Broker {
     /// Writes the settings of a broker and formats its data folder.
     pub(crate) fn prepare(
@@ -95,7 +116,7 @@ impl Broker {
         if common.zookeeper {
             broker.zookeeper = Some(broker.launch_zookeeper()?);
         } else {
-            broker.format_data()?
+            broker.format_data(common.is_controller(broker.id))?
         }
         Ok(broker)
     }
@@ -121,7 +142,7 @@ impl Broker {
     /// Creates the data folder with the two files that Kafka's `StorageTool` creates. The tool
     /// needs a second of processor time, so for the default version it runs only once in each
     /// process.
-    fn format_data(&self) -> Result<(), Error> {
+    fn format_data(&self, is_controller: bool) -> Result<(), Error> {
         static FEATURES: OnceLock<Vec<u8>> = OnceLock::new();
         let metadata_dir = self.data_dir().join(METADATA_FOLDER);
         let features_file = metadata_dir.join(FIRST_SNAPSHOT);
@@ -138,7 +159,7 @@ impl Broker {
                 .and_then(|()| fs::write(self.data_dir().join("meta.properties"), identity))
         };
         // Only controllers have the features from the start.
-        if self.controller_link.is_some() {
+        if !is_controller {
             return write_identity().map_err(in_data());
         }
         if let Some(features) = FEATURES.get().filter(|_| is_default) {

@@ -11,7 +11,7 @@ use super::broker::{Broker, BrokerSetup};
 use super::client_proxy::ClientProxy;
 use super::jars::{Jars, default_jars, jars_of};
 use super::kafka::TestKafka;
-use super::settings::{Listeners, ProxiedListener, SharedSettings};
+use super::settings::{Listeners, ProxiedListener, SEPARATE_CONTROLLER, SharedSettings};
 use super::{class_archive, settings};
 use crate::fault_proxy::{Direction, FaultProxy};
 use crate::ports::ReservedPort;
@@ -19,6 +19,14 @@ use crate::{Error, TestTokenIssuer, load};
 
 /// How many Kafka clusters start at the same time. Each needs a processor for several seconds.
 static STARTING: Semaphore = Semaphore::const_new(2);
+
+/// Which processes are Kafka's controllers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Controllers {
+    AllBrokers,
+    FirstBroker,
+    Separate,
+}
 
 /// Configures Kafka before its start. Created by [`TestKafka::builder`].
 #[derive(Debug, Clone)]
@@ -31,7 +39,7 @@ pub struct TestKafkaBuilder {
     initial_rebalance_delay: Duration,
     replication_delay: Option<Duration>,
     proxied: bool,
-    single_controller: bool,
+    controllers: Controllers,
     sasl: bool,
     properties: BTreeMap<String, String>,
 }
@@ -47,7 +55,7 @@ impl TestKafkaBuilder {
             initial_rebalance_delay: Duration::ZERO,
             replication_delay: None,
             proxied: false,
-            single_controller: false,
+            controllers: Controllers::AllBrokers,
             sasl: false,
             properties: BTreeMap::new(),
         }
@@ -103,8 +111,16 @@ impl TestKafkaBuilder {
     /// Makes the first broker the only controller, so that each other broker can be
     /// [cut off](TestKafka::cut_off) from it. Two [`brokers`](Self::brokers) are enough for that.
     pub fn single_controller(mut self) -> Self {
-        self.single_controller = true;
+        self.controllers = Controllers::FirstBroker;
         self.property("auto.leader.rebalance.enable", false)
+    }
+
+    /// Runs the only controller in a process of its own, as in production. Tests cannot disrupt it.
+    /// It gets the properties of the brokers, except `default.replication.factor` and
+    /// `num.partitions`: a request for a topic with the default numbers gets 1 for both.
+    pub fn separate_controller(mut self) -> Self {
+        self.controllers = Controllers::Separate;
+        self
     }
 
     /// Adds a listener that requires a user and a password (`SASL_PLAINTEXT`, mechanism `PLAIN`),
@@ -172,18 +188,24 @@ impl TestKafkaBuilder {
     fn reserve_ports(&self) -> Result<Vec<BrokerPorts>, Error> {
         let reserve = |index| {
             let first_port = self.port.filter(|_| index == 0);
-            let is_linked = self.single_controller && index > 0;
+            let is_linked = self.controllers == Controllers::FirstBroker && index > 0;
             BrokerPorts::reserve(first_port, self.sasl, self.proxied, is_linked)
         };
         (0..self.brokers).map(reserve).collect()
     }
 
     async fn start_brokers(&self, ports: Vec<BrokerPorts>, jars: Jars) -> Result<TestKafka, Error> {
-        let voters: Vec<String> = (1..)
-            .zip(&ports)
-            .filter(|(_, ports)| ports.controller_proxy.is_none())
-            .map(|(id, ports): (usize, _)| format!("{id}@{}", ports.controller.address()))
-            .collect();
+        let has_separate_controller = self.controllers == Controllers::Separate;
+        let controller_port = has_separate_controller.then(ReservedPort::reserve);
+        let controller_port = controller_port.transpose()?;
+        let voters: Vec<String> = match &controller_port {
+            Some(port) => vec![format!("{SEPARATE_CONTROLLER}@{}", port.address())],
+            None => (1..)
+                .zip(&ports)
+                .filter(|(_, ports)| ports.controller_proxy.is_none())
+                .map(|(id, ports): (usize, _)| format!("{id}@{}", ports.controller.address()))
+                .collect(),
+        };
         let controller_links = (1..).zip(&ports).filter_map(|(id, ports)| {
             let link = ProxiedListener {
                 listens: ports.controller.number(),
@@ -193,6 +215,7 @@ impl TestKafkaBuilder {
         });
         let common = SharedSettings {
             voters: voters.join(","),
+            has_separate_controller,
             controller_links: controller_links.collect(),
             brokers: self.brokers,
             initial_rebalance_delay_ms: self.initial_rebalance_delay.as_millis(),
@@ -213,6 +236,7 @@ impl TestKafkaBuilder {
             }
             setups.push(setup);
         }
+        setups.extend(controller_port.map(BrokerSetup::of_controller));
         let prepared = setups.into_iter().map(|setup| {
             let common = common.clone();
             let jars = jars.clone();
@@ -222,9 +246,10 @@ impl TestKafkaBuilder {
                 Ok(broker)
             })
         });
-        let brokers = try_join_all(prepared).await?;
+        let mut brokers = try_join_all(prepared).await?;
         try_join_all(brokers.iter().map(Broker::wait_until_listening)).await?;
-        let kafka = TestKafka::from_brokers(brokers);
+        let controller = brokers.pop_if(|last| last.id() == SEPARATE_CONTROLLER);
+        let kafka = TestKafka::from_brokers(brokers, controller);
         kafka.wait_until_serving().await?;
         Ok(kafka)
     }

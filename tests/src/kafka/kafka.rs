@@ -51,6 +51,8 @@ pub struct TestKafka {
     producers: Mutex<HashMap<&'static str, watch::Sender<FutureProducer>>>,
     /// Empty for an external Kafka. Stands after the clients, so that they are dropped first.
     brokers: Vec<Broker>,
+    /// Set by [`separate_controller`](TestKafkaBuilder::separate_controller).
+    controller: Option<Broker>,
     /// Set by [`shared_with_proxy`](Self::shared_with_proxy).
     own_proxy: Option<ClientProxy>,
 }
@@ -117,12 +119,14 @@ impl TestKafka {
         Self::builder().start().await
     }
 
-    /// Starts several brokers for one test. With three brokers, every partition has three replicas.
+    /// Starts several brokers and a [separate controller](TestKafkaBuilder::separate_controller) for
+    /// one test. With three brokers, every partition has three replicas.
     ///
     /// # Panics
     /// If they cannot be started. The message says what to do.
     pub async fn start_cluster(brokers: usize) -> Self {
-        Self::builder().brokers(brokers).start().await
+        let builder = Self::builder().brokers(brokers);
+        builder.separate_controller().start().await
     }
 
     /// Returns a builder for a single broker with the usual settings of the harness.
@@ -145,15 +149,19 @@ impl TestKafka {
         Ok(kafka)
     }
 
-    pub(super) fn from_brokers(brokers: Vec<Broker>) -> Self {
+    pub(super) fn from_brokers(brokers: Vec<Broker>, controller: Option<Broker>) -> Self {
         let addresses: Vec<String> = brokers.iter().map(Broker::address).collect();
-        Self::new(addresses.join(","), brokers)
+        Self {
+            controller,
+            ..Self::new(addresses.join(","), brokers)
+        }
     }
 
     fn new(bootstrap: String, brokers: Vec<Broker>) -> Self {
         Self {
             bootstrap,
             brokers,
+            controller: None,
             own_proxy: None,
             admin: OnceLock::new(),
             producers: Mutex::default(),
@@ -211,7 +219,7 @@ impl TestKafka {
     }
 
     /// Returns librdkafka's settings for a native client: the brokers' addresses and short
-    /// reconnect delays.
+    /// reconnect delays. The client creates no topic by using it, although the brokers allow that.
     pub fn client_config(&self) -> ClientConfig {
         let is_cut_off = |address: &str| {
             let mut brokers = self.brokers.iter();
@@ -333,6 +341,15 @@ impl TestKafka {
                 },
             }
         })
+    }
+
+    /// Returns the replication factor of the topics that the harness creates; -1 is Kafka's default.
+    pub(super) fn replication_factor(&self) -> i32 {
+        match self.controller {
+            // It does not know the default of the brokers.
+            Some(_) => self.brokers.len().min(3) as i32,
+            None => -1,
+        }
     }
 
     /// Returns the brokers that the harness runs. For an external Kafka, it returns an error that

@@ -92,7 +92,7 @@ impl TestKafka {
     pub async fn wait_until_in_sync(&self, broker: &Broker) {
         let id = node_id(broker);
         eventually(REQUEST_TIMEOUT, "the broker is in sync", async || {
-            // The first broker is the controller, so its metadata is current.
+            // The first broker is never cut off, so its metadata is current.
             let current = metadata_of(&self.brokers()[0]).await?;
             let own = metadata_of(broker).await?;
             let lags = partitions(&current).any(|(_, partition)| {

@@ -13,6 +13,13 @@ pub(crate) const USERS: [(&str, &str); 3] = [
     ("bob", "bob-secret"),
 ];
 
+/// The node id of a controller that is not a broker.
+pub(crate) const SEPARATE_CONTROLLER: usize = 0;
+
+/// The properties that a separate controller does not get. Operators often set them only on the
+/// brokers, although it is the controller that applies them to a new topic.
+const BROKER_ONLY_PROPERTIES: [&str; 2] = ["default.replication.factor", "num.partitions"];
+
 /// Names the broker property that contains [`jaas_config`].
 pub(crate) const JAAS_CONFIG: &str = "listener.name.sasl.plain.sasl.jaas.config";
 
@@ -72,8 +79,10 @@ pub(crate) struct ProxiedListener {
 /// The settings that all brokers of a Kafka share.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedSettings {
-    /// `id@host:port` of each broker, separated by commas.
+    /// `id@host:port` of each controller, separated by commas.
     pub(crate) voters: String,
+    /// Whether the only controller is the node [`SEPARATE_CONTROLLER`].
+    pub(crate) has_separate_controller: bool,
     /// If broker 1 is the only controller: its listener for each other broker, by broker id.
     pub(crate) controller_links: BTreeMap<usize, ProxiedListener>,
     pub(crate) brokers: usize,
@@ -83,6 +92,16 @@ pub(crate) struct SharedSettings {
     pub(crate) zookeeper: bool,
     /// Properties that the test has set. They replace the values of the harness.
     pub(crate) overrides: BTreeMap<String, String>,
+}
+
+impl SharedSettings {
+    /// Returns whether this node is one of Kafka's own controllers.
+    pub(crate) fn is_controller(&self, id: usize) -> bool {
+        if self.has_separate_controller {
+            return id == SEPARATE_CONTROLLER;
+        }
+        !self.zookeeper && !self.controller_links.contains_key(&id)
+    }
 }
 
 /// Returns the text of `server.properties`.
@@ -110,7 +129,12 @@ pub(crate) fn server_properties(
         set("controller.quorum.voters", voter);
         set("controller.listener.names", link_name(id));
     } else {
-        set("process.roles", "broker,controller".into());
+        let roles = match id {
+            SEPARATE_CONTROLLER => "controller",
+            _ if common.has_separate_controller => "broker",
+            _ => "broker,controller",
+        };
+        set("process.roles", roles.into());
         set("node.id", id.to_string());
         set("controller.quorum.voters", common.voters.clone());
         let mut names = vec!["CONTROLLER".to_owned()];
@@ -118,9 +142,14 @@ pub(crate) fn server_properties(
         set("controller.listener.names", names.join(","));
     }
     set("log.dirs", data.display().to_string());
-    set_listeners(id, listeners, common, &mut set);
+    if id == SEPARATE_CONTROLLER {
+        let listener = format!("CONTROLLER://127.0.0.1:{}", listeners.controller);
+        set("listeners", listener);
+    } else {
+        set_listeners(id, listeners, common, &mut set);
+    }
 
-    // Tests write records with old timestamps.
+    // Tests write records with old timestamps, which the broker would delete at a random moment.
     set("log.retention.ms", "-1".into());
 
     set(
@@ -150,6 +179,9 @@ pub(crate) fn server_properties(
         set(JAAS_CONFIG, jaas_config(&USERS));
     }
     all.extend(common.overrides.clone());
+    if id == SEPARATE_CONTROLLER {
+        all.retain(|key, _| !BROKER_ONLY_PROPERTIES.contains(&key.as_str()));
+    }
 
     to_text(&all)
 }
@@ -171,7 +203,7 @@ fn set_listeners(
     let mut advertised = vec![at("PLAINTEXT", listeners.plain)];
     let mut protocols =
         "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PROXIED:PLAINTEXT,SASL:SASL_PLAINTEXT".to_owned();
-    let is_controller = !common.zookeeper && !common.controller_links.contains_key(&id);
+    let is_controller = common.is_controller(id);
     if is_controller {
         bound.push(at("CONTROLLER", listeners.controller));
     }
@@ -211,6 +243,7 @@ mod tests {
     fn common(brokers: usize) -> SharedSettings {
         SharedSettings {
             voters: "1@127.0.0.1:2".into(),
+            has_separate_controller: false,
             controller_links: BTreeMap::new(),
             brokers,
             initial_rebalance_delay_ms: 0,
@@ -263,12 +296,24 @@ mod tests {
         let mut common = common(1);
         common
             .overrides
-            .insert("auto.create.topics.enable".into(), "true".into());
+            .insert("log.retention.ms".into(), "5".into());
         let text = server_properties(1, &listeners(), &common, Path::new("/data"));
-        assert!(
-            text.contains("\nauto.create.topics.enable=true\n"),
-            "{text}"
-        );
-        assert!(!text.contains("auto.create.topics.enable=false"), "{text}");
+        assert!(text.contains("\nlog.retention.ms=5\n"), "{text}");
+        assert!(!text.contains("log.retention.ms=-1"), "{text}");
+    }
+
+    #[test]
+    fn a_separate_controller_does_not_know_the_default_replicas_of_the_brokers() {
+        let common = SharedSettings {
+            has_separate_controller: true,
+            ..common(2)
+        };
+        let text_of = |id| server_properties(id, &listeners(), &common, Path::new("/data"));
+        let controller = text_of(SEPARATE_CONTROLLER);
+        assert!(controller.contains("roles=controller\n"), "{controller}");
+        assert!(!controller.contains("default.replication"), "{controller}");
+        let broker = text_of(1);
+        assert!(broker.contains("roles=broker\n"), "{broker}");
+        assert!(broker.contains("default.replication.factor=2"), "{broker}");
     }
 }

@@ -48,8 +48,8 @@ impl TestKafka {
         partitions: i32,
         settings: &[(&str, &str)],
     ) -> Result<(), Error> {
-        // -1 means the broker's default.
-        let mut new = NewTopic::new(topic, partitions, TopicReplication::Fixed(-1));
+        let replication = TopicReplication::Fixed(self.replication_factor());
+        let mut new = NewTopic::new(topic, partitions, replication);
         for (key, value) in settings {
             new = new.set(key, value);
         }

@@ -89,7 +89,7 @@ impl Writer {
 }
 
 async fn lose_each_coordinator(outage: Outage) {
-    let kafka = TestKafka::builder().brokers(3);
+    let kafka = TestKafka::builder().brokers(3).separate_controller();
     let kafka = kafka.property("auto.leader.rebalance.enable", false);
     let kafka = kafka.start().await;
     let topic = unique("orders");

@@ -350,8 +350,8 @@ async fn is_complete(kafka: &TestKafka, topic: &str, spread: Spread, ordered: &[
 async fn run_bank(faults: Faults, spread: Spread, duration: Duration) {
     let kafka = TestKafka::builder().brokers(3);
     let kafka = match faults {
-        Faults::NodeWithoutKafka => kafka.through_proxy().start().await,
-        Faults::Processes => kafka.start().await,
+        Faults::NodeWithoutKafka => kafka.separate_controller().through_proxy().start().await,
+        Faults::Processes => kafka.separate_controller().start().await,
         Faults::Network => kafka.single_controller().through_proxy().start().await,
         Faults::LateGroupRequests => kafka.brokers(1).through_proxy().start().await,
     };

@@ -184,6 +184,10 @@ pub(crate) const RESERVED_PRODUCER_PROPERTIES: &[(&str, &str)] = &[
         "transactional.id",
         "would let the producers fence each other",
     ),
+    (
+        "allow.auto.create.topics",
+        "must stay off: a producer would create a deleted topic again",
+    ),
 ];
 
 /// Properties with the paths of files that Kafka clients read.

@@ -161,7 +161,8 @@ impl ConsumerBuilder {
     /// Sets a librdkafka property, such as `security.protocol`. It overrides the consumer's own
     /// setting.
     ///
-    /// [`build`](Self::build) refuses properties for which this builder has a method.
+    /// [`build`](Self::build) refuses properties for which this builder has a method, and
+    /// `allow.auto.create.topics=true`: a consumer never creates a topic.
     pub fn property(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.properties.insert(key.into(), value.into());
         self
@@ -301,6 +302,10 @@ impl ConsumerBuilder {
         {
             return wrong("transactional_id needs a group_id, no auto_commit, and isolation.level=read_committed".to_owned());
         }
+        let creation = self.properties.get("allow.auto.create.topics");
+        if creation.is_some_and(|value| value != "false") {
+            return wrong("allow.auto.create.topics must be false: create the topics first".into());
+        }
         for (key, instead) in RESERVED_PROPERTIES {
             if self.properties.contains_key(*key) {
                 return wrong(format!("property {key} cannot be set: use {instead}"));
@@ -388,6 +393,10 @@ mod tests {
             "auto_commit_interval",
         );
         check_refused(builder().property("group.id", "g"), "group_id()");
+        check_refused(
+            builder().property("allow.auto.create.topics", "true"),
+            "allow.auto.create.topics",
+        );
         let transactional = builder().transactional_id("t");
         check_refused(transactional.clone(), "needs a group_id");
         check_refused(

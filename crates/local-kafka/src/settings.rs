@@ -27,10 +27,12 @@ rootLogger.appenderRef.out.ref=out
 ";
 
 /// Returns the properties of a cluster with this many brokers, without roles, listeners and folders.
+/// They differ from Kafka's defaults only as far as its size, speed or memory require: any other
+/// difference could hide a bug from the tests.
 pub fn small_cluster(brokers: usize) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut set = |key: &str, value: String| all.insert(key.to_owned(), value);
-    // Kafka's internal topics have few partitions, because each one costs files and start-up time.
+    // By default, Kafka's internal topics need three brokers, and other topics have one replica.
     let copies = brokers.min(3);
     // One of several brokers may fail.
     let in_sync = copies.div_ceil(2);
@@ -40,6 +42,7 @@ pub fn small_cluster(brokers: usize) -> BTreeMap<String, String> {
         "share.coordinator.state.topic",
     ] {
         set(&format!("{topic}.replication.factor"), copies.to_string());
+        // Each partition costs files and start-up time.
         set(&format!("{topic}.num.partitions"), "4".into());
     }
     set("transaction.state.log.min.isr", in_sync.to_string());
@@ -52,8 +55,9 @@ pub fn small_cluster(brokers: usize) -> BTreeMap<String, String> {
     // the start.
     set("num.network.threads", "1".into());
     set("metric.reporters", String::new());
-    set("auto.create.topics.enable", "false".into());
+    // By default, the first member of each group waits for 3 s.
     set("group.initial.rebalance.delay.ms", "0".into());
+    // A test can let a member expire sooner than after the default minimum of 6 s.
     set("group.min.session.timeout.ms", "1000".into());
     // With KIP-848, each step of a rebalance waits for a heartbeat. The default is 5 s.
     set("group.consumer.heartbeat.interval.ms", "1000".into());

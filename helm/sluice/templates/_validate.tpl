@@ -378,4 +378,5 @@ producer:
   request.required.acks: "must stay all: a response confirms that all in-sync replicas have the record"
   enable.idempotence: "must stay on: a retry must not write a record twice"
   transactional.id: "would let the producers fence each other"
+  allow.auto.create.topics: "must stay off: a producer would create a deleted topic again"
 {{- end -}}

@@ -7,6 +7,7 @@
 //! codecs.rs           compression, as the broker stores it on disk
 //! refused_records.rs  records that Kafka refuses
 //! requests.rs         invalid requests
+//! deleted_topics.rs   topics that are deleted after a write
 //! retries.rs          batches that librdkafka sends again
 //! many_partitions.rs  batches that share a produce request
 //! unsent_records.rs   records that cannot be sent in time
@@ -16,6 +17,7 @@
 //! ```
 
 mod codecs;
+mod deleted_topics;
 mod formats;
 mod ingest;
 mod many_partitions;

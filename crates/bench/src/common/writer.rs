@@ -65,6 +65,7 @@ pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
     let load = &task.load;
     let producer: FutureProducer = ClientConfig::new()
         .set("bootstrap.servers", &task.bootstrap)
+        .set("allow.auto.create.topics", "false")
         .set("enable.idempotence", "true")
         .set("acks", "all")
         .set("linger.ms", "0")

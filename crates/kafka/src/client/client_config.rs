@@ -31,7 +31,6 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     // The session decides where a partition starts, not librdkafka.
     ("auto.offset.reset", "error"),
     ("enable.partition.eof", "false"),
-    ("allow.auto.create.topics", "false"),
     ("group.protocol", "classic"),
     // When a member leaves, the others notice it at their next heartbeat.
     ("heartbeat.interval.ms", "1000"),

@@ -36,7 +36,7 @@ impl<T> Deref for LibrdkafkaClient<T> {
 
 impl<T> LibrdkafkaClient<T> {
     /// Creates a Kafka consumer or producer. Its context gets the [`RefusedLogins`], and must tell
-    /// them all errors.
+    /// them all errors. It never makes a broker create a topic, whatever `config` says.
     ///
     /// # Errors
     /// [`Error::Internal`] if librdkafka refuses a property.
@@ -67,6 +67,9 @@ impl<T> LibrdkafkaClient<T> {
             .unwrap_or_default()
             .to_owned();
         let mut config = config.clone();
+        // A producer goes on asking for the metadata of every topic to which it has written. By
+        // default, that brings a deleted topic back, with the broker's default settings.
+        config.set("allow.auto.create.topics", "false");
         if let Some(servers) = config.get("bootstrap.servers").map(known_brokers::extend) {
             config.set("bootstrap.servers", servers);
         }

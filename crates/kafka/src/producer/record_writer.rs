@@ -27,9 +27,8 @@ use crate::{Error, Kafka};
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The properties in which this producer differs from those of clients.
-const PROPERTIES: [(&str, &str); 8] = [
+const PROPERTIES: [(&str, &str); 7] = [
     ("client.id", "sluice-queue"),
-    ("allow.auto.create.topics", "false"),
     // Only the topic limits the size of a record.
     ("message.max.bytes", "1000000000"),
     // Reading one record again costs its whole batch.

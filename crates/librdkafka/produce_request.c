@@ -15,11 +15,22 @@
  * More requests in flight would only make each one smaller. So a request waits for the responses to
  * the earlier ones, unless there are enough records to fill it.
  *
+ * A broker that enforces a quota responds at once, and then reads nothing from the connection for the
+ * throttle time in its response (KIP-219). A request that is sent meanwhile could time out with an
+ * unknown result, so the records wait in their partitions instead.
+ *
  * A partition has one batch in flight (patch 90), so no request names a partition twice. */
 
 #include "rdkafka_int.h"
 #include "rdkafka_broker.h"
 #include "rdkafka_partition.h"
+
+/* From this version of Produce, it is the client that waits for the throttle time. */
+#define FIRST_VERSION_WITH_CLIENT_THROTTLING 6
+/* With this half-life, `accepted_bytes` covers about the ten seconds for which Kafka measures a quota. */
+#define ACCEPTED_HALF_LIFE_US (5 * 1000 * 1000)
+/* A request can be sent behind open ones if the broker has accepted this many times their size. */
+#define ACCEPTED_PER_OPEN_BYTE 4
 
 /* A batch in a request. */
 struct batch {
@@ -59,6 +70,39 @@ static void write_slice(rd_kafka_buf_t *buffer, rd_slice_t slice) {
 
         while ((size = rd_slice_reader(&slice, &bytes)))
                 rd_kafka_buf_write(buffer, bytes, size);
+}
+
+/* Quotas */
+
+/* Returns how many bytes the broker has recently accepted without throttling. */
+static size_t recently_accepted(struct sluice_sender *sender, rd_ts_t now) {
+        const rd_ts_t halvings = (now - sender->halved_at) / ACCEPTED_HALF_LIFE_US;
+
+        if (halvings > 0) {
+                sender->accepted_bytes = halvings < 32 ? sender->accepted_bytes >> halvings : 0;
+                sender->halved_at += halvings * ACCEPTED_HALF_LIFE_US;
+        }
+        return sender->accepted_bytes;
+}
+
+/* Notes the response to a request of this size. */
+static void note_throttle_time(struct sluice_sender *sender, size_t size, int32_t throttle_ms) {
+        const rd_ts_t now = rd_clock();
+
+        if (throttle_ms > 0) {
+                sender->throttled_until = now + (rd_ts_t)throttle_ms * 1000;
+                sender->accepted_bytes  = 0;
+        } else {
+                sender->accepted_bytes = recently_accepted(sender, now) + size;
+        }
+}
+
+/* Returns whether a request can be sent behind the open ones, although their responses may bring a
+ * throttle time. That time is short if they are small compared with what the quota has just allowed. */
+static rd_bool_t may_pipeline(rd_kafka_broker_t *rkb, rd_ts_t now) {
+        const size_t open_bytes = rkb->rkb_sender.open_requests * max_request_size(rkb);
+
+        return open_bytes <= recently_accepted(&rkb->rkb_sender, now) / ACCEPTED_PER_OPEN_BYTE;
 }
 
 /* Responses */
@@ -115,9 +159,10 @@ err_parse:
         return rd_false;
 }
 
-/* Finds the result of each batch in a response, and the fields that follow the topics. Returns false
- * if the response is malformed. */
-static rd_bool_t read_response(rd_kafka_buf_t *response, rd_list_t *batches, rd_slice_t *common_fields) {
+/* Finds the result of each batch in a response, the fields that follow the topics, and among them the
+ * time for which the client must wait. Returns false if the response is malformed. */
+static rd_bool_t
+read_response(rd_kafka_buf_t *response, rd_list_t *batches, rd_slice_t *common_fields, int32_t *throttle_ms) {
         const int log_decode_errors = LOG_ERR;
         int32_t topics;
 
@@ -137,7 +182,9 @@ static rd_bool_t read_response(rd_kafka_buf_t *response, rd_list_t *batches, rd_
         }
 
         *common_fields = response->rkbuf_reader;
-        if (rd_kafka_buf_ApiVersion(response) >= 1)
+        if (rd_kafka_buf_ApiVersion(response) >= FIRST_VERSION_WITH_CLIENT_THROTTLING)
+                rd_kafka_buf_read_i32(response, throttle_ms);
+        else if (rd_kafka_buf_ApiVersion(response) >= 1)
                 rd_kafka_buf_skip(response, 4 /* ThrottleTimeMs */);
         rd_kafka_buf_skip_tags(response);
         return rd_true;
@@ -182,6 +229,7 @@ static void on_response(rd_kafka_t *rk,
         const rd_kafka_resp_err_t result_lost  = RD_KAFKA_RESP_ERR__TRANSPORT;
         struct sluice_produce_request *request = opaque;
         rd_slice_t common_fields               = RD_ZERO_INIT;
+        int32_t throttle_ms                    = 0;
         struct batch *batch;
         int index;
 
@@ -190,8 +238,15 @@ static void on_response(rd_kafka_t *rk,
         /* The header of the response was malformed. */
         if (err == RD_KAFKA_RESP_ERR__UNDERFLOW)
                 err = result_lost;
-        if (!err && !read_response(response, &request->batches, &common_fields))
+        if (!err && !read_response(response, &request->batches, &common_fields, &throttle_ms))
                 err = result_lost;
+
+        if (!err)
+                note_throttle_time(&rkb->rkb_sender, request->size, throttle_ms);
+        else if (rd_kafka_buf_was_sent(sent))
+                /* Only a retry can tell whether these batches are stored, and the broker reads a new
+                 * connection at once. */
+                rkb->rkb_sender.throttled_until = 0;
 
         RD_LIST_FOREACH(batch, &request->batches, index) {
                 /* The handler decides by this flag whether the broker can have stored the records. */
@@ -390,9 +445,11 @@ rd_bool_t sluice_note_record(rd_kafka_toppar_t *rktp, const rd_kafka_msg_t *rkm)
         return added_bytes >= max_request_size(rkb) && added_bytes - size < max_request_size(rkb);
 }
 
-static rd_bool_t may_start_request(rd_kafka_broker_t *rkb) {
+static rd_bool_t may_start_request(rd_kafka_broker_t *rkb, rd_ts_t now) {
         struct sluice_sender *sender = &rkb->rkb_sender;
 
+        if (now < sender->throttled_until || !may_pipeline(rkb, now))
+                return rd_false;
         if (rd_kafka_bufq_cnt(&rkb->rkb_outbufs) >= rkb->rkb_rk->rk_conf.queue_backpressure_thres)
                 return rd_false;
         if (sender->open_requests == 0 || sender->has_backlog)
@@ -443,7 +500,7 @@ int sluice_serve_partitions(rd_kafka_broker_t *rkb,
                             rd_bool_t flushing) {
         struct sluice_sender *sender    = &rkb->rkb_sender;
         struct sluice_partitions served = TAILQ_HEAD_INITIALIZER(served);
-        rd_bool_t is_filling            = may_send && may_start_request(rkb);
+        rd_bool_t is_filling            = may_send && may_start_request(rkb, now);
         rd_kafka_toppar_t *rktp, *next;
         int records = 0;
 
@@ -451,6 +508,8 @@ int sluice_serve_partitions(rd_kafka_broker_t *rkb,
                 sender->has_backlog = rd_false;
                 rd_atomic64_set(&sender->added_bytes, 0);
         }
+        if (now < sender->throttled_until)
+                *next_wakeup = RD_MIN(*next_wakeup, sender->throttled_until);
         take_activated(rkb);
 
         TAILQ_FOREACH_SAFE(rktp, &sender->active, rktp_turn.link, next) {

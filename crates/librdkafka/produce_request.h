@@ -22,6 +22,12 @@ struct sluice_sender {
         rd_bool_t has_backlog;
         /* The requests without a response, including those that are not yet sent. */
         int open_requests;
+        /* The end of the throttle time of the last response. */
+        rd_ts_t throttled_until;
+        /* The size of the requests that the broker has accepted since it last throttled one. It is
+         * halved at intervals, and `halved_at` is the last time. */
+        size_t accepted_bytes;
+        rd_ts_t halved_at;
         /* The request that is being filled, or NULL. */
         struct sluice_produce_request *next_request;
 };

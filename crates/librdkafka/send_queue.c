@@ -89,6 +89,26 @@ int sluice_batch_length(const rd_kafka_toppar_t *rktp, const rd_kafka_msgq_t *wa
         return RD_MAX(count, 1);
 }
 
+/* Returns whether the batch that begins with `first` must be repeated in the epoch in which it was sent,
+ * although the producer has begun a new one. Only then can the broker recognise a duplicate. A broker
+ * keeps an epoch for each partition, so it accepts the old one until this partition sends the new one. */
+rd_bool_t sluice_stays_in_epoch(rd_kafka_toppar_t *rktp, const rd_kafka_msg_t *first) {
+        rd_kafka_resp_err_t last_error;
+
+        /* The coordinator of a transactional producer has fenced the old epoch. */
+        if (rd_kafka_is_transactional(rktp->rktp_rkt->rkt_rk))
+                return rd_false;
+        /* Without BATCH_END, the first records of the batch have expired. */
+        if (!may_be_stored(first) || !BATCH_END(first))
+                return rd_false;
+        rd_kafka_toppar_lock(rktp);
+        last_error = rktp->rktp_last_err.err;
+        rd_kafka_toppar_unlock(rktp);
+        /* With these, the broker has refused this very batch in the old epoch. */
+        return last_error != RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER &&
+               last_error != RD_KAFKA_RESP_ERR_UNKNOWN_PRODUCER_ID;
+}
+
 void sluice_note_success(rd_kafka_toppar_t *rktp) {
         struct sluice_send_queue *state = &rktp->rktp_send_queue;
 

@@ -4,6 +4,7 @@
 #define SLUICE_SEND_QUEUE_H
 
 struct rd_kafka_toppar_s;
+struct rd_kafka_msg_s;
 struct rd_kafka_msgq_s;
 struct rd_kafka_Produce_result;
 
@@ -24,6 +25,7 @@ void sluice_return_unsent(struct rd_kafka_toppar_s *rktp);
 int sluice_batch_length(const struct rd_kafka_toppar_s *rktp,
                         const struct rd_kafka_msgq_s *waiting,
                         int max_records);
+rd_bool_t sluice_stays_in_epoch(struct rd_kafka_toppar_s *rktp, const struct rd_kafka_msg_s *first);
 void sluice_note_success(struct rd_kafka_toppar_s *rktp);
 rd_bool_t sluice_handle_refusal(struct rd_kafka_toppar_s *rktp,
                                 struct rd_kafka_msgq_s *batch,

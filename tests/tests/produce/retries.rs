@@ -131,7 +131,7 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
         Vec::from_iter(stored.iter().map(|it| it.text())),
         ["1", "2"]
     );
-    assert_eq!(error_codes(&lost.response()), [Some("outcome_unknown")]);
+    assert_eq!(offsets(&lost.expect(200)), [Some(0)]);
 }
 
 #[tokio::test]

@@ -106,8 +106,7 @@ async fn kafka_delays_the_writes_of_one_principal_and_not_those_of_others() {
     fixture.check_record_count(6).await;
 }
 
-/// The producer waits for a second, then connects again and sends the same request. After three
-/// seconds, Kafka also reads what was sent on the first connection.
+/// The throttle time is three seconds, and a request would time out after one.
 #[tokio::test]
 async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
     let timeout = "SLUICE_KAFKA__PRODUCER__SOCKET_TIMEOUT_MS";
@@ -121,6 +120,31 @@ async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
         records += i64::from(PARTITIONS);
     }
     fixture.check_record_count(records).await;
+}
+
+#[tokio::test]
+async fn records_wait_for_the_throttle_time_and_none_has_an_unknown_outcome() {
+    let fixture = QuotaFixture::start("producer_byte_rate", TestNode::builder()).await;
+    fixture.write_to_all_partitions(&fixture.limited).await;
+    // Each record needs a produce request of its own, and the first costs a pause of 80 seconds.
+    let value = "x".repeat(90 * QUOTA as usize);
+    let records = (0..3).map(|partition| json!({"partition": partition, "value": value}));
+    let client = fixture
+        .access
+        .client(&fixture.limited, &fixture.node.client());
+    let request = client
+        .request(
+            Method::POST,
+            &format!("/api/topics/{}/produce", fixture.topic),
+        )
+        .header("x-request-timeout-ms", "6000")
+        .json(&json!({"records": Vec::from_iter(records)}));
+    let response = client.send(request).await.expect(200);
+
+    let entries = response["offsets"].as_array().unwrap();
+    let errors = entries.iter().filter_map(|it| it["error"]["code"].as_str());
+    assert_eq!(Vec::from_iter(errors), ["kafka_timeout"; 2]);
+    fixture.check_record_count(i64::from(PARTITIONS) + 1).await;
 }
 
 #[tokio::test]

@@ -40,13 +40,15 @@ async fn only_the_next_sequence_number_is_written() {
         (1, "written"),
         (1, "repeated"),
         (2, "written"),
-        (1, "repeated"),
+        (2, "repeated"),
     ] {
         assert_eq!(outcome(client, body(sequence)).await, expected);
     }
     let mut other_records = body(2);
     other_records["records"][0]["value"] = json!(0);
-    for wrong in [body(4), other_records] {
+    let mut after_restart = body(1);
+    after_restart["records"][0]["value"] = json!(0);
+    for wrong in [body(4), other_records, after_restart, body(1)] {
         let refused = transaction(client, wrong).await;
         assert_eq!(
             refused.expect_problem(409, "out_of_sequence")["sequence"],

@@ -291,7 +291,9 @@ impl PreparedTransaction {
             self.count_written(started_at);
             return Ok(TransactionOutcome::Written(written));
         }
-        if sequence < last.sequence || (sequence, checksum) == (last.sequence, last.checksum) {
+        // Only the last checksum is stored. An earlier number may come with new records, from a
+        // program that has started at 1 again.
+        if (sequence, checksum) == (last.sequence, last.checksum) {
             return Ok(TransactionOutcome::Repeated);
         }
         let last = last.sequence;

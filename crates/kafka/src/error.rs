@@ -105,7 +105,7 @@ pub enum Error {
         topic: TopicName,
         error: Box<RecordError>,
     },
-    /// A writer has skipped a sequence number, or has used its last one for other records.
+    /// A writer's sequence number is neither its next one, nor its last one with the same records.
     #[error("the sequence number is {sequence}, and the last one was {last}")]
     OutOfSequence { sequence: u64, last: u64 },
     /// The brokers, or a proxy in front of them, do not offer the requests of a feature.

@@ -123,7 +123,8 @@ pub enum Command {
         node: NodeId,
         /// The node's revision (the number of its state changes) that the proposer knows.
         revision: u32,
-        /// The new state. [`NodeState::Dead`] is final.
+        /// The new state. [`NodeState::Dead`] is final. With [`NodeState::Draining`], the node
+        /// [is stopping](crate::Node::is_stopping).
         to: NodeState,
         /// When the state changed.
         at: Timestamp,
@@ -211,10 +212,24 @@ pub enum Command {
         /// When the session began to end.
         at: Timestamp,
     },
+    /// Drains a node that keeps running, and so [keeps its vote](crate::Node::keeps_vote). Changes
+    /// nothing unless another node accepts work.
+    #[serde(serialize_with = "sluice_types::Since::<2>::variant")]
+    DrainNode(NodeDrain),
     /// Stands for a command that a later release adds.
     #[cfg(test)]
     #[serde(serialize_with = "sluice_types::Since::<2>::unit")]
     OfVersion2,
+}
+
+/// The drain of a node that keeps running.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeDrain {
+    pub node: NodeId,
+    /// The node's revision that the proposer knows.
+    pub revision: u32,
+    /// When the drain began.
+    pub at: Timestamp,
 }
 
 /// A session that the registry should create.

@@ -45,8 +45,8 @@ mod watch;
 
 pub use boot_instant::BootInstant;
 pub use command::{
-    Command, Move, NewSession, NodeRegistration, NodeState, PlacementNumber, ProtocolVersion,
-    QueueRevision,
+    Command, Move, NewSession, NodeDrain, NodeRegistration, NodeState, PlacementNumber,
+    ProtocolVersion, QueueRevision,
 };
 pub use consensus::{
     Consensus, ConsensusError, ConsensusStatus, ConsensusTiming, ExportedRegistry, Options,

@@ -148,6 +148,7 @@ impl Replica {
 fn affected_node(command: &Command) -> Option<NodeName> {
     match command {
         Command::RegisterNode(registration) => Some(registration.id.name.clone()),
+        Command::DrainNode(drain) => Some(drain.node.name.clone()),
         Command::ChangeNode { node, .. }
         | Command::ExcludeNode { node, .. }
         | Command::StopNode { node, .. }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sluice_cluster::RaftMembership;
+use sluice_cluster::{Absence, RaftMembership};
 use sluice_http::error::{node_excluded, shutting_down};
 use sluice_wire::access::ApiAccessMode;
 use sluice_wire::health::{ComponentStatus, LivezResponse, ReadyzResponse};
@@ -45,15 +45,18 @@ operation! {
     /// 503 `volume_nearly_full` while the volume of the registry has too little space, 503
     /// `node_name_taken` while another running node has the same name, 503 `thread_blocked`
     /// while a thread makes no progress, 503 `volume_of_former_cluster` if the peers
-    /// refuse that volume, and 503 `node_excluded` while other nodes reach Kafka and this one does not.
+    /// refuse that volume, 503 `node_excluded` while other nodes reach Kafka and this one does not, and
+    /// 503 `node_lagging` while its copy of the registry falls behind the others. It is 503 `no_quorum`
+    /// while the node reaches neither Kafka nor a majority, and after it was declared dead until it has
+    /// joined again.
     ///
     /// `access` says whether the node has access rules, and whether it enforces them.
     ///
-    /// A fault that all nodes have at the same time, for example that Kafka cannot be reached, is only
-    /// reported in the body: the node stays ready.
+    /// A fault that all nodes have at the same time, for example that Kafka cannot be reached, is otherwise
+    /// only reported in the body: the node stays ready.
     READYZ: GET "/readyz" => serve_here(readyz),
     access: Public,
-    errors: &[&[NoQuorum, NodeNameTaken, NodeExcluded, VolumeOfFormerCluster, VolumeNearlyFull, ThreadBlocked, ShuttingDown]],
+    errors: &[&[NoQuorum, NodeNameTaken, NodeExcluded, NodeLagging, VolumeOfFormerCluster, VolumeNearlyFull, ThreadBlocked, ShuttingDown]],
     openapi: {
         operation_id = "readyz",
         responses((status = 200, description = "The node accepts requests", body = ReadyzResponse)),
@@ -105,10 +108,14 @@ async fn check_readiness(state: &AppState) -> Result<ReadyzResponse, Problem> {
     if state.member.is_excluded() {
         return Err(node_excluded());
     }
+    // A blocked thread comes first, because it is the cause if the node has declared itself dead.
+    check_threads(state)?;
+    if let Some(absence) = state.member.absence(state.node_health.reaches_kafka()) {
+        return Err(absence_problem(absence));
+    }
     if let Some(membership) = state.member.membership() {
         check_disk_space(membership, state.config.cluster.min_free_bytes).await?;
     }
-    check_threads(state)?;
     // This is the last known state. A probe waits for about a second, and Kafka may take longer to
     // respond.
     let kafka = component_status(state.node_health.reaches_kafka());
@@ -122,6 +129,23 @@ async fn check_readiness(state: &AppState) -> Result<ReadyzResponse, Problem> {
         registry: ComponentStatus::Ok,
         status: "ready".to_owned(),
     })
+}
+
+fn absence_problem(absence: Absence) -> Problem {
+    match absence {
+        Absence::Lagging => Problem::new(
+            Code::NodeLagging,
+            "This node's copy of the registry does not get what the other nodes commit: check its volume, and the network from the leader to its internal port.",
+        ),
+        Absence::DeclaredDead => Problem::new(
+            Code::NoQuorum,
+            "The node was declared dead, and has not joined its cluster again: wait, or check the network to the other nodes.",
+        ),
+        Absence::CutOff => Problem::new(
+            Code::NoQuorum,
+            "The node reaches neither Kafka nor a majority of its cluster: check its network.",
+        ),
+    }
 }
 
 fn check_threads(state: &AppState) -> Result<(), Problem> {

@@ -51,7 +51,8 @@ impl ClusterMember {
     /// Drains a node: it hands its sessions over and gets no new ones.
     ///
     /// # Errors
-    /// If the node is unknown, dead or without a cluster, or the registry cannot be changed.
+    /// If the node is unknown, dead, without a cluster or the last one that accepts work, or the
+    /// registry cannot be changed.
     pub async fn drain(&self, name: &NodeName) -> Result<(), NodeAdminError> {
         match &self.membership {
             Some(membership) => Ok(membership.agent.drain(name).await?),

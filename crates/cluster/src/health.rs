@@ -54,7 +54,7 @@ pub struct NodeHealth {
     pub client_threads: Watchdog,
     /// 1 if Kafka is reachable, otherwise 0.
     reaches_kafka: IntGauge,
-    /// When `reaches_kafka` last changed, and whether that was the first time.
+    /// When `reaches_kafka` last changed, and whether that was the first time in this incarnation.
     last_change: Mutex<Option<(Instant, bool)>>,
     used_ratio: Gauge,
     /// When the result of a check was last logged. `None` before the first check.
@@ -188,6 +188,12 @@ impl HeartbeatSource for NodeHealth {
         } else {
             KafkaContact::Unsteady
         }
+    }
+
+    fn forget_kafka_outage(&self) {
+        let mut last_change = self.last_change.lock();
+        let reached_since = last_change.filter(|_| self.reaches_kafka());
+        *last_change = reached_since.map(|(at, _)| (at, true));
     }
 
     fn blocked_for(&self) -> Duration {

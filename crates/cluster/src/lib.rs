@@ -41,6 +41,6 @@ pub use fatal_error::FatalError;
 pub use health::NodeHealth;
 pub use identity::NodeIdentity;
 pub use local_id::LocalId;
-pub use membership::{ClusterMember, NodeInfo, RaftMembership, UNUSED_ADDRESS};
+pub use membership::{Absence, ClusterMember, NodeInfo, RaftMembership, UNUSED_ADDRESS};
 pub use transaction_recovery::{TransactionRecovery, UsedIdNotice};
 pub use watchdog::Watchdog;

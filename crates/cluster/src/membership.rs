@@ -74,6 +74,17 @@ pub struct ClusterMember {
     is_excluded: watch::Receiver<bool>,
 }
 
+/// The reason why a running node should get no requests, because of its state in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// Its copy of the registry does not get what the others commit.
+    Lagging,
+    /// Its incarnation has ended, and the next one is not registered yet.
+    DeclaredDead,
+    /// It reaches neither Kafka nor a majority of the nodes.
+    CutOff,
+}
+
 /// The Raft member and the agent of a node with a volume, in a cluster of one or more nodes.
 #[derive(Clone)]
 pub struct RaftMembership {
@@ -244,6 +255,29 @@ impl ClusterMember {
     /// Returns whether this node is excluded, because it does not reach Kafka while others do.
     pub fn is_excluded(&self) -> bool {
         *self.is_excluded.borrow()
+    }
+
+    /// Returns whether this node's copy of the registry does not get what the others commit.
+    pub fn is_lagging(&self) -> bool {
+        let membership = self.membership.as_ref();
+        membership.is_some_and(|it| it.agent.is_lagging())
+    }
+
+    /// Returns why a node that has joined its cluster is no working part of it at present.
+    ///
+    /// The loss of the majority is no such reason, and neither is that of Kafka: all nodes may have
+    /// it at once, and each can still serve some requests.
+    pub fn absence(&self, reaches_kafka: bool) -> Option<Absence> {
+        let agent = &self.membership.as_ref()?.agent;
+        if agent.is_lagging() {
+            Some(Absence::Lagging)
+        } else if agent.status().phase != NodePhase::Registered {
+            Some(Absence::DeclaredDead)
+        } else if !reaches_kafka && !agent.has_leader() && agent.remaining_lease().is_zero() {
+            Some(Absence::CutOff)
+        } else {
+            None
+        }
     }
 
     /// Waits until this node [is excluded](Self::is_excluded).

@@ -140,7 +140,9 @@ impl PortService {
                 .append(VARY, HeaderValue::from_static("accept"));
         }
         // A load balancer that avoids this node keeps the connections that clients already have.
-        let is_avoided = state.tasks.is_shutting_down() || state.member.is_excluded();
+        let is_avoided = state.tasks.is_shutting_down()
+            || state.member.is_excluded()
+            || state.member.is_lagging();
         if closes_connection || is_avoided || permit.must_free_buffer() {
             set_last_response(&mut response, connection.as_ref());
         }

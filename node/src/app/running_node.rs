@@ -9,7 +9,6 @@ use sluice_cluster::RaftMembership;
 use sluice_http::state::AppState;
 use sluice_raft::agent::{NodeAgent, NodeChangeError};
 use sluice_runtime::Deadline;
-use sluice_types::NodeName;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -37,6 +36,10 @@ const CONNECTION_CLOSE_TIME: Duration = Duration::from_secs(2);
 
 /// How long a node tries to record its stop. It covers an election, but there may be no majority any more.
 const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a node waits for its volume to close, which never happens while a sync hangs. All that the
+/// node has acknowledged is on the volume anyway.
+const VOLUME_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Access to a running node. If it is dropped without [`shutdown`](Self::shutdown), the node
 /// continues to run.
@@ -66,7 +69,8 @@ impl RunningNode {
     ///                        client and admin port close -> internal port closes
     ///                        -> accepted records are written to Kafka -> audit log and volume close
     /// ```
-    /// If no other node can take over sessions, the node does not wait for `drain.linger`.
+    /// If no other node can take over sessions, the node does not wait for `drain.linger`. A lagging
+    /// node would not see its own drain in the registry, so it leaves its work to the failover.
     pub async fn shutdown(self) {
         let state = &self.state;
         let drain = &self.state.config.drain;
@@ -82,7 +86,8 @@ impl RunningNode {
         let has_joined = *state.member.has_joined().borrow();
         let can_drain = |membership: &&RaftMembership| {
             // If another node has taken the name, the drain would apply to that node.
-            has_joined && membership.agent.status().name_taken_by.is_none()
+            let has_name = membership.agent.status().name_taken_by.is_none();
+            has_joined && has_name && !state.member.is_lagging()
         };
         let handover_deadline = deadline.instant() - drain.timeout.mul_f64(SESSION_END_SHARE);
         let leaving_cluster = async {
@@ -91,7 +96,12 @@ impl RunningNode {
                 return;
             };
             let linger_until = (Instant::now() + drain.linger).min(handover_deadline);
-            let handing_over = self.hand_over_all(agent, handover_deadline);
+            let handing_over = async {
+                tokio::select! {
+                    () = self.hand_over_all(agent, handover_deadline) => {}
+                    () = agent.wait_until_lagging() => {}
+                }
+            };
             let lingering = async {
                 if state.ownership.has_handover_target() {
                     state.streams.end_within(linger_until - Instant::now());
@@ -121,7 +131,7 @@ impl RunningNode {
         {
             tracing::warn!("not all delivery acknowledgements reached the owners of the sessions");
         }
-        if has_joined && have_sessions_ended {
+        if has_joined && have_sessions_ended && !state.member.is_lagging() {
             self.record_stop(deadline).await;
         }
         // The internal port closes last, because clients may still wait for responses from other
@@ -137,7 +147,12 @@ impl RunningNode {
         }
         state.access.audit.close().await;
         state.tasks.stop();
-        state.member.shutdown().await;
+        if timeout(VOLUME_CLOSE_TIMEOUT, state.member.shutdown())
+            .await
+            .is_err()
+        {
+            tracing::warn!("the volume did not close in time");
+        }
         tracing::info!("stopped");
     }
 
@@ -165,13 +180,12 @@ impl RunningNode {
     /// it goes on while the vote is given up.
     async fn hand_over_all(&self, agent: &NodeAgent, deadline: Instant) {
         let state = &self.state;
-        let name = agent.status().node.name;
         let handover_time = deadline.saturating_duration_since(Instant::now());
         let demotion_at = deadline - handover_time.mul_f64(1.0 - HANDOVER_BEFORE_DEMOTION);
         let (handed_over, is_handed_over) = oneshot::channel();
         let handover = async {
             let moving = async {
-                request_drain(agent, &name).await?;
+                request_drain(agent).await?;
                 state.ownership.wait_until_drained().await;
                 state
                     .ownership
@@ -208,10 +222,10 @@ async fn close_ports(servers: &[ServerHandle], deadline: Deadline) {
 /// Registers the drain in the registry, and retries if this fails. Between two leaders, it takes a
 /// while. A process that was frozen and declared dead must first register again, and would then be
 /// given sessions.
-async fn request_drain(agent: &NodeAgent, name: &NodeName) -> Result<(), NodeChangeError> {
+async fn request_drain(agent: &NodeAgent) -> Result<(), NodeChangeError> {
     let deadline = Instant::now() + DRAIN_REQUEST_TIMEOUT;
     loop {
-        match agent.drain(name).await {
+        match agent.drain_to_stop().await {
             Err(error) if Instant::now() < deadline => {
                 tracing::debug!(%error, "trying again to register the drain");
                 sleep(DRAIN_RETRY_DELAY).await;
@@ -288,7 +302,7 @@ mod tests {
             assert_eq!(agent.drain(&name).await, Err(NodeChangeError::Dead));
             closing.send_replace(true);
         };
-        let (drained, ()) = futures::join!(request_drain(agent, &name), new_incarnation);
+        let (drained, ()) = futures::join!(request_drain(agent), new_incarnation);
         assert_eq!(drained, Ok(()));
         let state = registry.node(&name).map(|node| node.state);
         assert_eq!(state, Some(NodeState::Draining));

@@ -1,7 +1,7 @@
 //! Gives up this member's vote in Raft before its process ends.
 //!
 //! ```text
-//!   drains ──▶ is there another member that can vote?
+//!   stops ───▶ is there another member that can vote?
 //!                 │ yes                          │ no: all nodes stop, or this is the only one
 //!                 ▼                              ▼
 //!              leader? ── transfer            stays a voter: the same
@@ -10,8 +10,9 @@
 //!              the leader makes it a learner
 //! ```
 //!
-//! A draining member starts no election while another member can. The leader of the remaining
-//! members then makes all draining members learners in one change.
+//! A stopping member starts no election while another member can. The leader of the remaining
+//! members then makes all stopping members learners in one change. A node that is drained and keeps
+//! running votes like any other.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::NodeAgent;
 use crate::consensus::LeaderHandle;
-use crate::{ConsensusStatus, NodeState, RaftId, Registry};
+use crate::{ConsensusStatus, Node, NodeState, RaftId, Registry};
 
 /// Time between two checks of the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// and normal elections if it fails.
 pub(super) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long draining members leave an election to others. This is longer than an election takes.
+/// How long stopping members leave an election to others. This is longer than an election takes.
 /// After that they start one too, because the others cannot win if their logs lag behind.
 const DEFER_CANDIDACY_FOR: Duration = Duration::from_secs(2);
 
@@ -59,10 +60,10 @@ enum DemotionState {
 
 impl NodeAgent {
     /// Waits until this member is not a voter any more, if the cluster can do without its vote.
-    /// This is the last step of a node that [drains](Self::drain) before its process ends. If this
+    /// This is the last step of a node that [stops](Self::drain_to_stop). If this
     /// member is the leader, it transfers the leadership to another voter.
     ///
-    /// A node that does not drain, or whose incarnation has ended, stays a voter. A cluster of one
+    /// A node that is not stopping, or whose incarnation has ended, stays a voter. A cluster of one
     /// returns at once. If the future is dropped, the member may or may not be a voter.
     pub async fn wait_for_demotion(&self, within: Duration) -> DemotionResult {
         let deadline = Instant::now() + within;
@@ -74,9 +75,9 @@ impl NodeAgent {
                     return DemotionResult::StaysVoter;
                 }
                 DemotionState::Pending => {
-                    // A draining successor would transfer the leadership back, and no leader would
+                    // A stopping successor would transfer the leadership back, and no leader would
                     // last long enough to change the voters.
-                    if let Some(successor) = self.alive_successor() {
+                    if let Some(successor) = self.lasting_successor() {
                         self.transfer_leadership(successor, deadline).await;
                     }
                 }
@@ -90,21 +91,21 @@ impl NodeAgent {
     }
 
     /// Transfers the leadership if this member is the leader and another voter responds. A voter
-    /// that drains is the last choice.
+    /// that stops is the last choice.
     pub(super) async fn step_down(&self, deadline: Instant) {
         let successors = self.consensus.leader_handle.possible_successors();
-        if let Some(successor) = self.alive_successor().or(successors.first().copied()) {
+        if let Some(successor) = self.lasting_successor().or(successors.first().copied()) {
             self.transfer_leadership(successor, deadline).await;
         }
     }
 
-    /// Returns the best successor whose node is alive and does not drain.
-    fn alive_successor(&self) -> Option<RaftId> {
+    /// Returns the best successor whose node keeps running.
+    fn lasting_successor(&self) -> Option<RaftId> {
         let successors = self.consensus.leader_handle.possible_successors();
         let registry = self.consensus.replica.read();
         successors.into_iter().find(|id| {
             let mut nodes = registry.nodes();
-            nodes.any(|node| node.raft_id == *id && node.state == NodeState::Alive)
+            nodes.any(|node| node.raft_id == *id && keeps_running(node))
         })
     }
 
@@ -120,7 +121,7 @@ impl NodeAgent {
         demotion_state(&status, &self.options.name, &self.consensus.replica.read())
     }
 
-    /// Leaves elections to others in two cases: while this node drains and the cluster can do
+    /// Leaves elections to others in two cases: while this node stops and the cluster can do
     /// without its vote, and while another process uses this node's name. A leader does not: if its
     /// successor fails to take over, it may be the only member that would start an election.
     pub(super) async fn run_candidacy_deferral(&self) {
@@ -157,8 +158,7 @@ impl Drop for CandidacyDeferral<'_> {
 }
 
 /// Returns whether the member with this `status`, whose node is `name`, can give up its vote. The
-/// leader uses the same rule: a draining voter becomes a learner if another member is alive and
-/// does not drain.
+/// leader uses the same rule: a stopping voter becomes a learner if another member keeps running.
 fn demotion_state(status: &ConsensusStatus, name: &NodeName, registry: &Registry) -> DemotionState {
     if !status.voters.contains(&status.raft_id) {
         return DemotionState::NotVoter;
@@ -166,16 +166,20 @@ fn demotion_state(status: &ConsensusStatus, name: &NodeName, registry: &Registry
     let own = registry
         .node(name)
         .filter(|node| node.raft_id == status.raft_id);
-    let drains = own.is_some_and(|node| node.state == NodeState::Draining);
+    let is_stopping = own.is_some_and(Node::is_stopping);
     let has_other_voter = registry.nodes().any(|node| {
         let is_other = node.raft_id != status.raft_id;
-        is_other && node.state == NodeState::Alive && status.members.contains_key(&node.raft_id)
+        is_other && keeps_running(node) && status.members.contains_key(&node.raft_id)
     });
-    if drains && has_other_voter {
+    if is_stopping && has_other_voter {
         DemotionState::Pending
     } else {
         DemotionState::Impossible
     }
+}
+
+fn keeps_running(node: &Node) -> bool {
+    node.state != NodeState::Dead && !node.is_stopping()
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@
 //! places work reads it. If no node reaches Kafka, neither condition holds, and nothing changes.
 //!
 //! For a node that registers, an unsteady contact counts as lost. It has no work yet that an
-//! exclusion would move, and would otherwise get some for a few seconds.
+//! exclusion would move, and would otherwise get some for a few seconds. But an outage
+//! of an earlier incarnation does not count, so a node that was cut off from everything works again
+//! as soon as a broker responds.
 
 use sluice_types::NodeId;
 use tokio::time::sleep;
@@ -22,7 +24,7 @@ use crate::{Command, Node, NodeState};
 /// How well a node has reached Kafka lately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KafkaContact {
-    /// No broker has responded for a while, or since the process started.
+    /// No broker has responded for a while, or since the incarnation began.
     Lost,
     /// Contact was lost or regained a moment ago.
     Unsteady,

@@ -10,10 +10,10 @@ use sluice_types::{NodeId, Timestamp};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::registration::RegistrationResult;
-use super::{KafkaContact, NodeAgent, NodePhase, NodeStatus};
-use crate::BootInstant;
+use super::{KafkaContact, NodeAgent, NodeChangeError, NodePhase, NodeStatus};
 use crate::net::frame::{EncodedMove, Heartbeat, RequestBody, Response};
 use crate::rebalance::RequestedMove;
+use crate::{BootInstant, NodeState};
 
 /// Time between two heartbeats.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,8 +47,10 @@ impl NodeAgent {
                         () = self.send_heartbeats(&node) => {}
                         () = self.resume_draining(&node, &mut was_draining) => {}
                         () = self.run_exclusion(&node) => {}
+                        () = self.watch_lag() => {}
                     }
-                    was_draining |= self.died_draining(&node);
+                    was_draining |= self.ended_draining(&node);
+                    self.options.heartbeat_source.forget_kafka_outage();
                     self.set_leader_requests(Vec::new(), false);
                     self.log_end(&node);
                     self.set_phase(NodePhase::Ended);
@@ -71,11 +73,17 @@ impl NodeAgent {
     }
 
     /// Drains the incarnation if the one before it was draining. A drain lasts until the process
-    /// ends, even if the node was declared dead meanwhile. Never returns.
+    /// ends, even if the node was declared dead meanwhile, unless no other node accepts work by
+    /// then. Never returns.
     async fn resume_draining(&self, node: &NodeId, was_draining: &mut bool) {
         while *was_draining {
-            match self.drain(&node.name).await {
-                Ok(()) => *was_draining = false,
+            let drained = if self.is_stopping.load(Ordering::Relaxed) {
+                self.drain_to_stop().await
+            } else {
+                self.drain(&node.name).await
+            };
+            match drained {
+                Ok(()) | Err(NodeChangeError::LastNode) => *was_draining = false,
                 Err(error) => {
                     tracing::debug!(%node, %error, "the drain has not been resumed yet");
                     sleep(HEARTBEAT_INTERVAL).await;
@@ -85,10 +93,11 @@ impl NodeAgent {
         std::future::pending().await
     }
 
-    fn died_draining(&self, node: &NodeId) -> bool {
+    /// The replica of a lagging node does not show its death.
+    fn ended_draining(&self, node: &NodeId) -> bool {
         let registry = self.consensus.replica.read();
         let known = registry.node(&node.name).filter(|known| known.id == *node);
-        known.is_some_and(|known| known.died_while_draining)
+        known.is_some_and(|known| known.died_while_draining || known.state == NodeState::Draining)
     }
 
     fn log_end(&self, node: &NodeId) {
@@ -132,7 +141,7 @@ impl NodeAgent {
                         return;
                     }
                     needs_end_check = self.may_have_ended(node);
-                    if !self.is_blocked() {
+                    if !self.is_blocked() && !self.is_lagging() {
                         responses.push(self.send_heartbeat(node));
                     }
                 }

@@ -351,7 +351,7 @@ impl LeaderLoop {
         }
     }
 
-    /// Returns whether the node drains and does not vote any more. If it dies, it has
+    /// Returns whether the node stops and does not vote any more. If it dies, it has
     /// [left](super::report::has_left).
     fn is_leaving(&self, id: &NodeId) -> bool {
         let metrics = self.leader_handle.raft().metrics();
@@ -359,8 +359,6 @@ impl LeaderLoop {
         let mut voters = metrics.membership_config.membership().voter_ids();
         let registry = self.replica.read();
         let node = registry.node(&id.name).filter(|node| node.id == *id);
-        node.is_some_and(|node| {
-            node.state == NodeState::Draining && voters.all(|voter| voter != node.raft_id)
-        })
+        node.is_some_and(|node| node.is_stopping() && voters.all(|voter| voter != node.raft_id))
     }
 }

@@ -27,6 +27,7 @@ mod exclusion;
 mod gauges;
 mod heartbeat;
 mod heartbeat_receiver;
+mod lag;
 mod leader;
 mod leader_view;
 mod maintenance;
@@ -71,6 +72,9 @@ pub struct NodeAgent {
     /// Whether the leader has asked for the longest idle sessions of this node.
     wants_longest_idle: AtomicBool,
     is_excluded: watch::Sender<bool>,
+    is_lagging: AtomicBool,
+    /// Whether this process is about to end.
+    is_stopping: AtomicBool,
 }
 
 impl NodeAgent {
@@ -86,6 +90,8 @@ impl NodeAgent {
             requested_moves: watch::Sender::default(),
             wants_longest_idle: AtomicBool::new(false),
             is_excluded: watch::Sender::new(false),
+            is_lagging: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         }
     }
 

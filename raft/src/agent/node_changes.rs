@@ -1,9 +1,11 @@
 //! Drains nodes, ends their drain, and removes dead nodes from the registry.
 
+use std::sync::atomic::Ordering;
+
 use sluice_types::NodeName;
 
 use super::NodeAgent;
-use crate::{Command, CommandOutcome, Error, Node, NodeState};
+use crate::{Command, CommandOutcome, Error, Node, NodeDrain, NodeState, Registry};
 
 /// Maximum number of attempts, if other changes of the node come first.
 const MAX_ATTEMPTS: usize = 5;
@@ -20,18 +22,62 @@ pub enum NodeChangeError {
     /// The node is not dead. Only a dead node can be removed.
     #[error("the node is not dead: only a dead node can be removed")]
     NotDead,
+    /// No other node accepts work, so a drain would leave the cluster without one.
+    #[error("no other node accepts work")]
+    LastNode,
     /// The registry has no quorum, or the outcome is unknown.
     #[error(transparent)]
     Registry(#[from] Error),
 }
 
 impl NodeAgent {
-    /// Drains a node: it hands over its sessions and gets no new ones. It runs until it is stopped.
+    /// Drains a node: it hands over its sessions and gets no new ones. It keeps running, and keeps
+    /// its vote.
     ///
     /// # Errors
     /// [`NodeChangeError`]. After [`Error::OutcomeUnknown`] the node may be draining nevertheless.
     pub async fn drain(&self, name: &NodeName) -> Result<(), NodeChangeError> {
-        self.set_state(name, NodeState::Draining).await
+        let drained = self.drain_with(name, Command::DrainNode).await;
+        if drained != Err(Error::UpgradeInProgress.into()) {
+            return drained;
+        }
+        // Protocol version 1 has only the drain of a stopping node, which takes the vote.
+        let of_version_1 = |NodeDrain { node, revision, at }| Command::ChangeNode {
+            node,
+            revision,
+            to: NodeState::Draining,
+            at,
+        };
+        self.drain_with(name, of_version_1).await
+    }
+
+    async fn drain_with(
+        &self,
+        name: &NodeName,
+        to_command: impl Fn(NodeDrain) -> Command,
+    ) -> Result<(), NodeChangeError> {
+        self.change_node(name, |node, registry| match node.state {
+            NodeState::Dead => Err(NodeChangeError::Dead),
+            NodeState::Draining => Ok(None),
+            NodeState::Alive if !registry.has_other_worker(name) => Err(NodeChangeError::LastNode),
+            NodeState::Alive => Ok(Some(to_command(NodeDrain {
+                node: node.id.clone(),
+                revision: node.revision,
+                at: self.options.wall_clock.now(),
+            }))),
+        })
+        .await
+    }
+
+    /// Drains this node because its process is about to end, even if it is the last one. The
+    /// leader then [takes its vote](Self::wait_for_demotion).
+    ///
+    /// # Errors
+    /// As [`drain`](Self::drain).
+    pub async fn drain_to_stop(&self) -> Result<(), NodeChangeError> {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.set_state(&self.options.name, NodeState::Draining)
+            .await
     }
 
     /// Ends the drain of a node, so that it gets sessions again.
@@ -47,7 +93,7 @@ impl NodeAgent {
     /// # Errors
     /// As [`drain`](Self::drain).
     pub async fn remove(&self, name: &NodeName) -> Result<(), NodeChangeError> {
-        self.change_node(name, |node| match node.state {
+        self.change_node(name, |node, _| match node.state {
             NodeState::Dead => Ok(Some(Command::RemoveNode {
                 node: node.id.clone(),
                 at: self.options.wall_clock.now(),
@@ -58,11 +104,12 @@ impl NodeAgent {
     }
 
     async fn set_state(&self, name: &NodeName, to: NodeState) -> Result<(), NodeChangeError> {
-        self.change_node(name, |node| {
+        self.change_node(name, |node, _| {
             if node.state == NodeState::Dead {
                 return Err(NodeChangeError::Dead);
             }
-            Ok((node.state != to).then(|| Command::ChangeNode {
+            let changes = node.state != to || node.keeps_vote;
+            Ok(changes.then(|| Command::ChangeNode {
                 node: node.id.clone(),
                 revision: node.revision,
                 to,
@@ -77,13 +124,16 @@ impl NodeAgent {
     async fn change_node(
         &self,
         name: &NodeName,
-        decide: impl Fn(&Node) -> Result<Option<Command>, NodeChangeError>,
+        decide: impl Fn(&Node, &Registry) -> Result<Option<Command>, NodeChangeError>,
     ) -> Result<(), NodeChangeError> {
         for _ in 0..MAX_ATTEMPTS {
             self.consensus.registry_client.catch_up().await?;
-            let node = self.consensus.replica.read().node(name).cloned();
-            let node = node.ok_or(NodeChangeError::Unknown)?;
-            let Some(command) = decide(&node)? else {
+            let decision = {
+                let registry = self.consensus.replica.read();
+                let node = registry.node(name).ok_or(NodeChangeError::Unknown)?;
+                decide(node, &registry)?
+            };
+            let Some(command) = decision else {
                 return Ok(());
             };
             if self.consensus.registry_client.propose(command).await?

@@ -23,6 +23,11 @@ pub trait HeartbeatSource: Send + Sync + 'static {
     /// Returns how well the node has reached Kafka lately.
     fn kafka_contact(&self) -> KafkaContact;
 
+    /// Judges the contact with Kafka as in a new process from now on: it is
+    /// [new](KafkaContact::New) as soon as a broker responds. Called when an incarnation has ended.
+    /// A node that was cut off from everything has learned nothing about its link to Kafka.
+    fn forget_kafka_outage(&self);
+
     /// Returns for how long a thread that the node's sessions and queues need has made no progress.
     fn blocked_for(&self) -> Duration;
 

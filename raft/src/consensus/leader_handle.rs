@@ -13,7 +13,7 @@ use super::ConsensusTiming;
 use super::proposal_queue::{ProposalQueue, ProposalResult};
 use super::read_index::{KnownLeader, ReadIndex, confirm_leadership};
 use crate::net::frame::Response;
-use crate::types::{Raft, RaftMember, RaftMetrics};
+use crate::types::{CommandBatch, Raft, RaftMember, RaftMetrics};
 use crate::{Command, RaftId};
 
 /// Maximum number of log entries that a member may lack and still count as caught up.
@@ -84,6 +84,17 @@ impl LeaderHandle {
     /// applied. Then it sees everything that was acknowledged before this call.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndex {
         confirm_leadership(&self.raft, Duration::ZERO, deadline).await
+    }
+
+    /// Returns whether an entry without commands was committed by `deadline`. Then a majority follows
+    /// this leader, and has its whole log.
+    pub(super) async fn commit_empty_entry(&self, deadline: Instant) -> bool {
+        // A leader that is cut off must not fill its log.
+        if !matches!(self.read_index(deadline).await, ReadIndex::Confirmed(_)) {
+            return false;
+        }
+        let written = self.raft.client_write(CommandBatch(Vec::new()));
+        matches!(timeout_at(deadline, written).await, Ok(Ok(_)))
     }
 
     /// Returns the members that have nearly the whole log, including this one.

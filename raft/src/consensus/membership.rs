@@ -1,7 +1,7 @@
 //! Decides how the Raft membership changes next: who votes, who only learns, and who is removed.
 //!
 //! ```text
-//!   joins ──▶ learner ─ responds, caught up ──▶ voter ── drains for 1 s ──▶ learner
+//!   joins ──▶ learner ─ responds, caught up ──▶ voter ── stops for 1 s ───▶ learner
 //!                │  ▲                             │ its node has a new volume,  │
 //!                │  └─────────────────────────────┘ or is dead and was removed  │ comes back
 //!                ▼                                                              ▼
@@ -10,18 +10,18 @@
 //!
 //! The functions are pure: they take what the leader observes, and return one change. A new set of
 //! voters is proposed only if a majority of the present voters runs, so that the change can be
-//! committed. And a majority of the new voters must run and not drain, so that the next change can
-//! be committed. So nothing changes when all nodes stop. If too many voters drain for such a set,
-//! every member that can vote is added, and takes over while the draining voters still run.
+//! committed. And a majority of the new voters must run and not stop, so that the next change can
+//! be committed. So nothing changes when all nodes stop. If too many voters stop for such a set,
+//! every member that can vote is added, and takes over while the stopping voters still run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::RaftId;
 
-/// How long a voter drains before it becomes a learner. In this time, other nodes that drain too
+/// How long a voter is stopping before it becomes a learner. In this time, nodes that stop too
 /// report it.
-pub(crate) const DRAIN_BEFORE_DEMOTION: Duration = Duration::from_secs(1);
+pub(crate) const STOP_BEFORE_DEMOTION: Duration = Duration::from_secs(1);
 
 /// How long a voter must be silent before it loses its vote because the registry has no node for
 /// it. A member that has just started may be busy, and about to register.
@@ -49,8 +49,8 @@ pub(crate) struct ObservedMember {
     pub(crate) unreachable_for: Option<Duration>,
     /// Whether it has all log entries except perhaps the last ones.
     pub(crate) is_caught_up: bool,
-    /// How long its node has been draining; `None` if it does not drain.
-    pub(crate) draining_for: Option<Duration>,
+    /// How long its node has been stopping; `None` if it keeps running, even if drained.
+    pub(crate) stopping_for: Option<Duration>,
     /// Whether the registry has no node with this name, for example because an operator removed it.
     pub(crate) is_node_removed: bool,
 }
@@ -61,7 +61,7 @@ impl ObservedMember {
     }
 
     fn can_vote(&self) -> bool {
-        self.is_alive() && self.draining_for.is_none()
+        self.is_alive() && self.stopping_for.is_none()
     }
 
     /// Returns whether the member is not expected back.
@@ -115,9 +115,9 @@ fn voter_change(view: &MembershipView, current: &BTreeSet<RaftId>) -> Option<Mem
     if !has_majority(current, |id| view.member_is(id, ObservedMember::is_alive)) {
         return None;
     }
-    let drained = |id: &RaftId| {
-        let draining = view.members.get(id).and_then(|member| member.draining_for);
-        draining.is_some_and(|since| since >= DRAIN_BEFORE_DEMOTION)
+    let is_leaving = |id: &RaftId| {
+        let stopping = view.members.get(id).and_then(|member| member.stopping_for);
+        stopping.is_some_and(|since| since >= STOP_BEFORE_DEMOTION)
     };
     let stays = |id: &RaftId| *id == view.leader;
     let gone = |id: &RaftId| view.is_replaced(*id) || view.member_is(*id, ObservedMember::is_lost);
@@ -132,17 +132,17 @@ fn voter_change(view: &MembershipView, current: &BTreeSet<RaftId>) -> Option<Mem
         let kept = full.iter().filter(|id| stays(id) || !leaves(id));
         kept.copied().collect::<BTreeSet<RaftId>>()
     };
-    let drains = full.iter().any(|id| !stays(id) && drained(id));
-    let mut candidates = vec![without(&|id| gone(id) || drained(id))];
-    if drains {
-        candidates.push(without(&|id| gone(id) || drained(id) || dead(id)));
+    let has_leaving_voter = full.iter().any(|id| !stays(id) && is_leaving(id));
+    let mut candidates = vec![without(&|id| gone(id) || is_leaving(id))];
+    if has_leaving_voter {
+        candidates.push(without(&|id| gone(id) || is_leaving(id) || dead(id)));
     }
     candidates.push(without(&gone));
     let is_sound = |set: &BTreeSet<RaftId>| {
         has_majority(set, |id| view.member_is(id, ObservedMember::can_vote))
     };
-    // If no set is sound, most of the running voters drain. Then every member that can vote is
-    // added. Otherwise a single voter that drains could not leave the cluster to another.
+    // If no set is sound, most of the running voters stop. Then every member that can vote is
+    // added. Otherwise a single voter that stops could not leave the cluster to another.
     let chosen = candidates.into_iter().find(is_sound).unwrap_or(full);
     (chosen != *current).then_some(MembershipChange::ReplaceVoters(chosen))
 }

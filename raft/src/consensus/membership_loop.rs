@@ -17,7 +17,7 @@ use super::{Consensus, ConsensusError};
 use crate::net::RequestError;
 use crate::net::frame::{Refusal, RequestBody, Response};
 use crate::types::RaftMember;
-use crate::{Command, Node, NodeState, RaftId};
+use crate::{Command, Node, RaftId};
 
 /// Time limit for the response to `Identify`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -36,13 +36,13 @@ const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 const EXCLUDE_UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// This member's observations over time, such as since when other Raft members are unreachable or
-/// draining.
+/// stopping.
 #[derive(Debug, Default)]
 struct MemberObservations {
     /// Since when members have not responded.
     unreachable_since: BTreeMap<RaftId, Instant>,
-    /// Since when the nodes of members have been draining.
-    draining_since: BTreeMap<RaftId, Instant>,
+    /// Since when the nodes of members have been stopping.
+    stopping_since: BTreeMap<RaftId, Instant>,
     /// When the leader last confirmed that this member is in the cluster.
     confirmed_at: Option<Instant>,
     /// The silent peers that the log already names. This member still waits for them.
@@ -91,7 +91,7 @@ impl Consensus {
     async fn check_membership(&self, observations: &mut MemberObservations) -> bool {
         // If this member is the leader again later, it starts its observations anew.
         observations.unreachable_since.clear();
-        observations.draining_since.clear();
+        observations.stopping_since.clear();
         let is_recent = |at: Instant| at.elapsed() < MEMBERSHIP_CHECK_INTERVAL;
         if observations.confirmed_at.is_some_and(is_recent) {
             return true;
@@ -240,6 +240,7 @@ impl Consensus {
         is_silent: &impl Fn(&NodeId) -> bool,
         clock: &dyn Clock,
     ) {
+        self.readmit_members_with_lost_entries().await;
         // Requests go to the leader at the address in the membership. Only the leader itself can
         // correct that.
         let own = self.member.clone();
@@ -260,6 +261,25 @@ impl Consensus {
         };
         if let Err(error) = self.leader_handle.change_membership(change).await {
             tracing::warn!(error, "the members did not change");
+        }
+    }
+
+    /// Lets members that have started with an older copy of their volume catch up, as soon as it is
+    /// certain that this leader has every committed entry.
+    async fn readmit_members_with_lost_entries(&self) {
+        let acknowledgements = &self.raft_client.acknowledgements;
+        let members = acknowledgements.members_with_lost_entries();
+        if members.is_empty() {
+            return;
+        }
+        // Of two voters, neither is elected or commits anything without the other.
+        let is_in_every_majority = self.status().voters.len() <= 2;
+        let deadline = Instant::now() + self.timing.request_timeout;
+        if is_in_every_majority || self.leader_handle.commit_empty_entry(deadline).await {
+            for member in members {
+                tracing::info!(raft_id = %member, "sending a member the entries that it has lost");
+                acknowledgements.forget(member);
+            }
         }
     }
 
@@ -314,11 +334,11 @@ impl Consensus {
             &status.members,
         );
         observations.log_members(&status.members, &failures);
-        let draining = self.draining_members(&observations.unreachable_since, is_silent);
+        let stopping = self.stopping_members(&observations.unreachable_since, is_silent);
         record_since(
-            &mut observations.draining_since,
+            &mut observations.stopping_since,
             now,
-            |id| draining.contains(&id),
+            |id| stopping.contains(&id),
             &status.members,
         );
         let since = |times: &BTreeMap<RaftId, Instant>, id: &RaftId| {
@@ -335,7 +355,7 @@ impl Consensus {
                 unreachable_for: since(&observations.unreachable_since, id)
                     .map(|time| time.max(dead_for.unwrap_or_default())),
                 is_caught_up: caught_up.contains(id),
-                draining_for: since(&observations.draining_since, id),
+                stopping_for: since(&observations.stopping_since, id),
                 is_node_removed: nodes
                     .iter()
                     .all(|node| node.id.name.as_str() != member.name),
@@ -366,28 +386,28 @@ impl Consensus {
         }
     }
 
-    /// Returns the members whose nodes drain.
+    /// Returns the members whose nodes stop.
     ///
-    /// A member may respond while its draining incarnation sends no heartbeats. Then its process
-    /// has been restarted and is about to register, and does not count as draining. This matters
+    /// A member may respond while its stopping incarnation sends no heartbeats. Then its process
+    /// has been restarted and is about to register, and does not count as stopping. This matters
     /// when all nodes were stopped at once and some are back later than others.
-    fn draining_members(
+    fn stopping_members(
         &self,
         unreachable_since: &BTreeMap<RaftId, Instant>,
         is_silent: impl Fn(&NodeId) -> bool,
     ) -> BTreeSet<RaftId> {
-        let drains: Vec<(NodeId, RaftId)> = {
+        let stops: Vec<(NodeId, RaftId)> = {
             let registry = self.replica.read();
             let nodes = registry.nodes();
-            let draining = nodes.filter(|node| node.state == NodeState::Draining);
-            draining
+            let stopping = nodes.filter(|node| node.is_stopping());
+            stopping
                 .map(|node| (node.id.clone(), node.raft_id))
                 .collect()
         };
         let is_running =
             |node: &NodeId, id: &RaftId| unreachable_since.contains_key(id) || !is_silent(node);
-        let draining = drains.into_iter().filter(|(node, id)| is_running(node, id));
-        draining.map(|(_, id)| id).collect()
+        let stopping = stops.into_iter().filter(|(node, id)| is_running(node, id));
+        stopping.map(|(_, id)| id).collect()
     }
 }
 

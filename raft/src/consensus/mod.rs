@@ -65,7 +65,7 @@ pub(crate) use registry_client::RegistryClient;
 use crate::metrics::Counters;
 use crate::net::RaftClient;
 use crate::replica::Replica;
-use crate::store::{CloseSignal, RaftIdentity, StateMachine, Volume, release_file};
+use crate::store::{CloseSignal, RaftIdentity, StateMachine, Volume, WriteTimer, release_file};
 use crate::types::{Raft, RaftMember};
 use crate::{DiskSpace, FailureWatch, RaftId, StoreFailure, VolumeError};
 
@@ -141,7 +141,8 @@ pub struct Consensus {
     pub(crate) timing: ConsensusTiming,
     pub(crate) replica: Arc<Replica>,
     pub(crate) counters: Arc<Counters>,
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) write_timer: Arc<WriteTimer>,
     pub(crate) member: RaftMember,
     volume_failure: FailureWatch,
     volume_closed: Mutex<Option<CloseSignal>>,
@@ -173,6 +174,7 @@ impl Consensus {
         let raft_client = RaftClient::new(options.transport, identity.clone());
         let raft_id = identity.raft_id();
         let mut log = volume.log;
+        let write_timer = log.write_timer.clone();
         let member = &options.member;
         let name = &options.cluster_name;
         duplicate_volume::check(&raft_client, raft_id, member, name, &mut log, &mut machine)
@@ -207,6 +209,7 @@ impl Consensus {
             replica,
             counters,
             data_dir,
+            write_timer,
             member: options.member,
             volume_failure: volume.failure,
             volume_closed: Mutex::new(Some(volume.closed)),

@@ -149,6 +149,8 @@ impl ConsensusTiming {
             // Otherwise a restarted leader would start an election without a pre-vote, and could
             // depose its successor.
             enable_leader_restore: Some(false),
+            // openraft sees a reversion only when it is safe to follow: see `net/lost_entries.rs`.
+            allow_log_reversion: Some(true),
             ..Config::default()
         };
         let config = config.validate();

@@ -13,6 +13,7 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 
 use super::frame::{Refusal, Request, RequestBody, Response};
+use super::lost_entries::Acknowledgements;
 use super::{Transport, TransportError, snapshot_chunks};
 use crate::store::RaftIdentity;
 use crate::store::codec::{CodecError, decode, encode};
@@ -64,6 +65,7 @@ pub(crate) type RequestResult = Result<Response, RequestError>;
 pub(crate) struct RaftClient {
     transport: Arc<dyn Transport>,
     identity: Arc<RaftIdentity>,
+    pub(crate) acknowledgements: Arc<Acknowledgements>,
 }
 
 impl RaftClient {
@@ -72,6 +74,7 @@ impl RaftClient {
         Self {
             transport,
             identity,
+            acknowledgements: Arc::default(),
         }
     }
 
@@ -191,6 +194,32 @@ impl RaftConnection {
         Err(self.unexpected_response(&Response::ChunkReceived))
     }
 
+    /// Returns an error while the responses of the member must not count. `acknowledged` is its last
+    /// index from before the request.
+    fn check_lost_entries(
+        &self,
+        vote: Vote,
+        acknowledged: Option<u64>,
+        result: &AppendResult<TypeConfig>,
+    ) -> Result<(), RpcError> {
+        let acknowledgements = &self.client.acknowledgements;
+        match result {
+            Ok(Some(last)) => acknowledgements.record(vote, self.target, last.index),
+            Err(AppendError::Conflict { log_id, .. }) if Some(log_id.index) <= acknowledged => {
+                acknowledgements.record_loss(vote, self.target);
+            }
+            Ok(None) | Err(_) => {}
+        }
+        if acknowledgements
+            .members_with_lost_entries()
+            .contains(&self.target)
+        {
+            let error = RequestError::NotExecuted("the member has lost log entries".to_owned());
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
+        Ok(())
+    }
+
     fn unexpected_response(&self, response: &Response) -> RpcError {
         let message = format!("{} returned {response:?}", self.target);
         RPCError::Network(NetworkError::from_string(message))
@@ -213,6 +242,8 @@ impl RaftNetworkV2<TypeConfig> for RaftConnection {
             0 => heartbeat_interval,
             _ => heartbeat_interval * ENTRIES_TIMEOUT_HEARTBEATS,
         };
+        let vote = request.vote;
+        let acknowledged = self.client.acknowledgements.last_index(vote, self.target);
         let response = self.send_request(request.into(), timeout).await;
         match response {
             Ok(_) => self.max_entries = self.max_entries.saturating_mul(2),
@@ -221,15 +252,17 @@ impl RaftNetworkV2<TypeConfig> for RaftConnection {
             }
             Err(_) => {}
         }
-        match response? {
-            Response::Appended(last) => Ok(Ok(last.map(LogId::from))),
-            Response::AppendConflict(missing) => Ok(Err(AppendError::Conflict {
+        let result = match response? {
+            Response::Appended(last) => Ok(last.map(LogId::from)),
+            Response::AppendConflict(missing) => Err(AppendError::Conflict {
                 log_id: missing.into(),
                 hint: None,
-            })),
-            Response::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
-            other => Err(self.unexpected_response(&other)),
-        }
+            }),
+            Response::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote.into()))),
+            other => return Err(self.unexpected_response(&other)),
+        };
+        self.check_lost_entries(vote, acknowledged, &result)?;
+        Ok(result)
     }
 
     async fn full_snapshot(

@@ -11,6 +11,7 @@
 
 mod client;
 pub(crate) mod frame;
+mod lost_entries;
 mod snapshot_chunks;
 #[cfg(test)]
 mod tests;

@@ -222,6 +222,7 @@ impl Registry {
                 let change = |node: &mut Node| node.set_excluded(revision, is_excluded, at);
                 self.nodes.change(&node, change).into()
             }
+            Command::DrainNode(drain) => self.nodes.drain(&drain).into(),
             Command::StopNode { node, settled_ends } => self.nodes.stop(&node, settled_ends).into(),
             Command::RemoveNode { node, at } => self.nodes.remove(&node, at).into(),
             Command::RaiseVersion { to } => self.nodes.raise_version(to).into(),
@@ -252,6 +253,11 @@ impl Registry {
             #[cfg(test)]
             Command::OfVersion2 => CommandOutcome::ClusterChanged,
         }
+    }
+
+    /// Returns whether a node with another name accepts work.
+    pub(crate) fn has_other_worker(&self, name: &NodeName) -> bool {
+        self.nodes.has_other_worker(name)
     }
 
     fn register_node(&mut self, registration: NodeRegistration) -> CommandOutcome {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_types::{NodeId, Timestamp};
+use sluice_types::{NodeId, Since, Timestamp};
 
 use crate::{NodeAddress, NodeRegistration, NodeState, ProtocolVersion, RaftId};
 
@@ -18,7 +18,7 @@ pub struct Node {
     pub state: NodeState,
     /// Whether it does not reach Kafka while other nodes do. It then owns nothing, but still votes.
     pub is_excluded: bool,
-    /// How often `state` and `is_excluded` have changed in this incarnation.
+    /// How often `state`, `keeps_vote` and `is_excluded` have changed in this incarnation.
     pub revision: u32,
     /// The time of the last such change, or of the registration.
     pub state_since: Timestamp,
@@ -32,6 +32,9 @@ pub struct Node {
     pub release: String,
     /// How many sessions it accepts.
     pub capacity: u32,
+    /// Whether it drains although its process keeps running.
+    #[serde(default, with = "Since::<2>")]
+    pub keeps_vote: bool,
 }
 
 impl Node {
@@ -49,12 +52,19 @@ impl Node {
             protocol_version: registration.protocol_version,
             release: registration.release,
             capacity: registration.capacity,
+            keeps_vote: false,
         }
     }
 
     /// Returns whether sessions, writers and other work may be placed on the node.
     pub fn accepts_work(&self) -> bool {
         self.state == NodeState::Alive && !self.is_excluded
+    }
+
+    /// Returns whether the node drains because its process is about to end, and so gives up its
+    /// vote. Protocol version 1 knows no other drain.
+    pub fn is_stopping(&self) -> bool {
+        self.state == NodeState::Draining && !self.keeps_vote
     }
 
     /// Returns whether the node may have commits that await their response, or may send some.
@@ -84,7 +94,8 @@ impl Node {
     /// Changes the node's state, unless it has changed since `revision`. Returns whether it is as
     /// requested.
     pub(super) fn change_state(&mut self, revision: u32, to: NodeState, at: Timestamp) -> bool {
-        if self.state == to {
+        // A drained node that begins to stop changes, although its state stays the same.
+        if self.state == to && !self.keeps_vote {
             return true;
         }
         if self.state == NodeState::Dead || self.revision != revision {
@@ -92,6 +103,7 @@ impl Node {
         }
         self.died_while_draining = (self.state, to) == (NodeState::Draining, NodeState::Dead);
         self.state = to;
+        self.keeps_vote = false;
         self.revision += 1;
         self.state_since = at;
         true

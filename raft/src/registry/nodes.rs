@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sluice_types::{Incarnation, NodeId, NodeName, Timestamp};
 
 use super::node::Node;
-use crate::{NodeRegistration, NodeState, ProtocolVersion};
+use crate::{NodeDrain, NodeRegistration, NodeState, ProtocolVersion};
 
 /// How long an ended incarnation is remembered: far longer than its registration can be delayed.
 const RETENTION: Duration = Duration::from_secs(600);
@@ -92,6 +92,24 @@ impl NodeTable {
             self.abrupt_ends.count += 1;
         }
         NodeOutcome::Changed
+    }
+
+    /// Drains a node that keeps running. Of two such drains at the same time, the second one is
+    /// refused if it would leave no node that accepts work.
+    pub(super) fn drain(&mut self, drain: &NodeDrain) -> NodeOutcome {
+        let has_other_worker = self.has_other_worker(&drain.node.name);
+        self.change(&drain.node, |node| {
+            if node.state == NodeState::Alive && has_other_worker {
+                node.keeps_vote = node.change_state(drain.revision, NodeState::Draining, drain.at);
+            }
+            node.state == NodeState::Draining
+        })
+    }
+
+    /// Returns whether a node with another name accepts work.
+    pub(super) fn has_other_worker(&self, name: &NodeName) -> bool {
+        self.iter()
+            .any(|node| node.id.name != *name && node.accepts_work())
     }
 
     /// Records that an incarnation has stopped in order, unless it is dead.

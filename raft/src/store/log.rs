@@ -17,6 +17,7 @@ use super::failure::{FailureReporter, StoreFailure};
 use super::snapshot::SnapshotCoverage;
 use super::state_machine::next_index;
 use super::volume::{VolumeError, VolumeLock};
+use super::write_timer::WriteTimer;
 use super::writer::{
     DeferredCommitId, LOG_TABLE, LogChange, LogWriter, METADATA_TABLE, MetadataKey, WriteJob,
 };
@@ -40,6 +41,7 @@ pub(crate) struct LogStore {
     inner: Arc<LogStoreInner>,
     /// Whether no other task runs during a write, so that the speed of the disk changes nothing.
     pub(crate) blocks_runtime: bool,
+    pub(crate) write_timer: Arc<WriteTimer>,
 }
 
 /// The fields are dropped in this order: when the channel closes, the writer has the last reference
@@ -64,11 +66,13 @@ impl LogStore {
         let (jobs, receiver) = mpsc::channel(MAX_WAITING_JOBS);
         let db = Arc::new(db);
         let committed = Arc::<DeferredCommitId>::default();
+        let write_timer = Arc::<WriteTimer>::default();
         let writer = LogWriter {
             db: db.clone(),
             jobs: receiver,
             committed: committed.clone(),
             failure_reporter: failure_reporter.clone(),
+            timer: write_timer.clone(),
             volume_lock,
         };
         writer.spawn().map_err(|error| VolumeError::Unreadable {
@@ -85,6 +89,7 @@ impl LogStore {
         Ok(Self {
             inner: Arc::new(inner),
             blocks_runtime: false,
+            write_timer,
         })
     }
 

@@ -33,6 +33,7 @@ pub(crate) mod release_file;
 pub(crate) mod snapshot;
 mod state_machine;
 mod volume;
+mod write_timer;
 mod writer;
 
 #[cfg(test)]
@@ -47,3 +48,4 @@ pub(crate) use snapshot::SnapshotStore;
 pub(crate) use state_machine::{StateMachine, next_index};
 pub use volume::VolumeError;
 pub(crate) use volume::{CloseSignal, Volume};
+pub(crate) use write_timer::WriteTimer;

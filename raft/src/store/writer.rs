@@ -21,6 +21,7 @@ use super::codec::encode;
 use super::codec::records::EncodedLogId;
 use super::failure::{FailureReporter, StoreFailure};
 use super::volume::VolumeLock;
+use super::write_timer::WriteTimer;
 use crate::types::TypeConfig;
 
 /// The table for the Raft log entries, by index.
@@ -115,6 +116,7 @@ pub(super) struct LogWriter {
     pub(super) jobs: mpsc::Receiver<WriteJob>,
     pub(super) committed: Arc<DeferredCommitId>,
     pub(super) failure_reporter: FailureReporter,
+    pub(super) timer: Arc<WriteTimer>,
     /// The lock on the data directory. It is released last, after the database was closed.
     pub(super) volume_lock: Arc<VolumeLock>,
 }
@@ -130,7 +132,9 @@ impl LogWriter {
     fn run(mut self) {
         let mut batch = Vec::new();
         while self.jobs.blocking_recv_many(&mut batch, MAX_BATCH_JOBS) > 0 {
+            self.timer.begin();
             let result = self.write(&batch);
+            self.timer.end();
             for job in batch.drain(..) {
                 job.complete(result.clone());
             }

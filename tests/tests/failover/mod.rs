@@ -8,6 +8,7 @@
 //! frozen_takeover.rs  a next owner is frozen before it has joined the groups
 //! network_faults.rs   one node does not reach Kafka for a short time
 //! excluded_nodes.rs   one node does not reach Kafka for long
+//! lagging_nodes.rs    one node does not get the entries of the Raft log
 //! broker_loss.rs      a broker fails while sessions get new owners
 //! fenced_broker.rs    a broker is cut off from the controller, but not from its clients
 //! kafka_down/         what clients see while Kafka is unavailable
@@ -31,6 +32,7 @@ mod frozen_nodes;
 mod frozen_takeover;
 mod kafka_down;
 mod killed_nodes;
+mod lagging_nodes;
 mod network_faults;
 mod overload;
 mod random_faults;

@@ -182,8 +182,8 @@ fn raft_and_the_probes_work_while_the_main_runtime_is_blocked() {
     new_runtime().block_on(async {
         let is_noticed = async || probe("/livez").await.code() == Some("thread_blocked");
         eventually(DEADLINE, "the probe fails", is_noticed).await;
-        let name = &node.state.config.cluster.node_name;
-        assert_eq!(node.state.member.drain(name).await, Ok(()));
+        let agent = &node.state.member.membership().unwrap().agent;
+        assert_eq!(agent.drain_to_stop().await, Ok(()));
     });
     main.block_on(node.shutdown());
 }

@@ -102,13 +102,14 @@ operation! {
     ///
     /// The response comes when the registry has the change. The sessions move after that;
     /// `sessions` in `GET /api/cluster` is 0 when all have moved. Until its process is stopped, the
-    /// node still serves clients, by forwarding their requests. You can repeat this request.
+    /// node still serves clients, by forwarding their requests, and keeps its vote. The last node that
+    /// accepts work cannot be drained. You can repeat this request.
     DRAIN: POST "/api/cluster/nodes/{name}/drain" => serve_here(drain),
     access: Admin(Write),
     effect: Write,
     audit: Drain,
     response_type: Other,
-    errors: &[&[NodeNotFound, NodeDead, NodeAlone, NoQuorum, OutcomeUnknown]],
+    errors: &[&[NodeNotFound, NodeDead, NodeAlone, LastNode, NoQuorum, OutcomeUnknown]],
     openapi: {
         operation_id = "drain",
         params(("name" = String, Path, description = "The node's name", example = "sluice-0")),

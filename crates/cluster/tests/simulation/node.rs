@@ -161,7 +161,7 @@ impl Node {
         let agent = &self.membership().agent;
         let ownership = &self.ownership;
         let handing_over = async {
-            while agent.drain(&name(self.number)).await.is_err() {
+            while agent.drain_to_stop().await.is_err() {
                 sleep(ms(100)).await;
             }
             ownership.wait_until_drained().await;
@@ -196,6 +196,10 @@ impl HeartbeatSource for Health {
     fn kafka_contact(&self) -> KafkaContact {
         let contact = network().kafka_contacts.get(&self.number).copied();
         contact.unwrap_or_else(|| self.kafka.kafka_contact())
+    }
+
+    fn forget_kafka_outage(&self) {
+        self.kafka.forget_kafka_outage();
     }
 
     fn blocked_for(&self) -> Duration {

@@ -196,6 +196,10 @@ impl From<NodeAdminError> for Problem {
                 Code::NodeNotDead,
                 "Only a dead node can be removed: stop its process first, and wait until the node is declared dead.",
             ),
+            NodeAdminError::Node(NodeChangeError::LastNode) => Self::new(
+                Code::LastNode,
+                "No other node accepts work, so none could take this node's sessions and queues: undrain or start another node first.",
+            ),
             NodeAdminError::Node(NodeChangeError::Registry(sluice_raft::Error::NoQuorum)) => {
                 no_quorum()
             }

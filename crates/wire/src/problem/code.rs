@@ -284,6 +284,10 @@ codes! {
             cause: "Only from `/readyz` and streams: this node does not reach Kafka, and other nodes do.",
             action: "Retry on another node.",
         }
+        NodeLagging = "node_lagging", 503, "The node lags behind its cluster", Node, No, retry_after 1 {
+            cause: "Only from `/readyz`: for `cluster.death_after`, this node has not applied what the other nodes have committed. Its volume hangs, or the leader does not reach it.",
+            action: "Repair the volume, or the network to the node's internal port. The node returns by itself.",
+        }
         VolumeOfFormerCluster = "volume_of_former_cluster", 503, "The volume belongs to a former cluster", Node, No, retry_after 5 {
             cause: "Only from `/readyz`: the cluster was recovered or formed anew without this volume.",
             action: "[Give the node an empty volume](../operate/repair.md#replace-a-lost-volume).",
@@ -319,6 +323,10 @@ codes! {
         NodeAlone = "node_alone", 409, "The node has no cluster", Client, Refused {
             cause: "A node without `cluster.data_dir` is in no cluster, and cannot be drained.",
             action: "Stop it with SIGTERM.",
+        }
+        LastNode = "last_node", 409, "No other node accepts work", Client, Refused {
+            cause: "All other nodes are draining, excluded or dead. If this one were drained too, no session could be created.",
+            action: "Undrain or start another node first.",
         }
     }
 

@@ -36,9 +36,9 @@ impl MembershipView {
         })
     }
 
-    fn draining(self, number: u64) -> Self {
+    fn stopping(self, number: u64) -> Self {
         self.with(number, |member| {
-            member.draining_for = Some(DRAIN_BEFORE_DEMOTION)
+            member.stopping_for = Some(STOP_BEFORE_DEMOTION)
         })
     }
 }
@@ -64,14 +64,14 @@ fn a_learner_votes_when_it_is_alive_and_has_caught_up() {
     let lags = view(4, 3).with(4, |member| member.is_caught_up = false);
     assert_eq!(next_change(&lags), None);
     assert_eq!(next_change(&view(4, 3).dead(4)), None);
-    assert_eq!(next_change(&view(4, 3).draining(4)), None);
+    assert_eq!(next_change(&view(4, 3).stopping(4)), None);
 }
 
 #[test]
 fn a_joint_configuration_is_completed_before_anything_else() {
     let mut joint = view(5, 3);
     joint.voters.push(ids(&[1, 2]));
-    assert_voters(&joint.draining(2), &[1, 2]);
+    assert_voters(&joint.stopping(2), &[1, 2]);
 }
 
 #[test]
@@ -82,60 +82,54 @@ fn a_leader_stays_a_voter_when_an_unfinished_change_is_completed() {
 }
 
 #[test]
-fn a_draining_voter_is_demoted_after_a_delay() {
-    let just_begun = view(3, 3).with(3, |member| member.draining_for = Some(Duration::ZERO));
+fn a_stopping_voter_is_demoted_after_a_delay() {
+    let just_begun = view(3, 3).with(3, |member| member.stopping_for = Some(Duration::ZERO));
     assert_eq!(next_change(&just_begun), None);
-    assert_voters(&view(3, 3).draining(3), &[1, 2]);
-    assert_voters(&view(5, 5).draining(4).draining(5), &[1, 2, 3]);
+    assert_voters(&view(3, 3).stopping(3), &[1, 2]);
+    assert_voters(&view(5, 5).stopping(4).stopping(5), &[1, 2, 3]);
 }
 
 #[test]
-fn a_draining_leader_stays_a_voter() {
-    assert_eq!(next_change(&view(3, 3).draining(1)), None);
-    let two_drain = view(3, 3).draining(1).draining(2);
-    assert_eq!(next_change(&two_drain), None);
+fn a_stopping_leader_stays_a_voter() {
+    assert_eq!(next_change(&view(3, 3).stopping(1)), None);
+    let two_stop = view(3, 3).stopping(1).stopping(2);
+    assert_eq!(next_change(&two_stop), None);
     let leader = RaftId::from(3);
-    assert_voters(
-        &MembershipView {
-            leader,
-            ..two_drain
-        },
-        &[3],
-    );
+    assert_voters(&MembershipView { leader, ..two_stop }, &[3]);
 }
 
 #[test]
 fn stopping_all_nodes_changes_nothing() {
-    let all = view(3, 3).draining(1).draining(2).draining(3);
+    let all = view(3, 3).stopping(1).stopping(2).stopping(3);
     assert_eq!(next_change(&all), None);
-    let rest = view(5, 5).dead(4).dead(5).draining(1).draining(2);
-    assert_eq!(next_change(&rest.draining(3)), None);
+    let rest = view(5, 5).dead(4).dead(5).stopping(1).stopping(2);
+    assert_eq!(next_change(&rest.stopping(3)), None);
 }
 
 #[test]
-fn a_live_learner_takes_over_from_voters_that_all_drain() {
-    assert_voters(&view(2, 1).draining(1), &[1, 2]);
-    let both_drain = view(3, 2).draining(1).draining(2);
-    assert_voters(&both_drain, &[1, 2, 3]);
+fn a_live_learner_takes_over_from_voters_that_all_stop() {
+    assert_voters(&view(2, 1).stopping(1), &[1, 2]);
+    let both_stop = view(3, 2).stopping(1).stopping(2);
+    assert_voters(&both_stop, &[1, 2, 3]);
     let joined = MembershipView {
         voters: vec![ids(&[1, 2, 3])],
-        ..both_drain
+        ..both_stop
     };
-    assert_eq!(next_change(&joined), None, "the leader drains");
+    assert_eq!(next_change(&joined), None, "the leader stops");
     let leader = RaftId::from(3);
     assert_voters(&MembershipView { leader, ..joined }, &[3]);
-    // If all drain, nothing changes: the same voters come back.
-    assert_eq!(next_change(&view(2, 1).draining(1).draining(2)), None);
+    // If all stop, nothing changes: the same voters come back.
+    assert_eq!(next_change(&view(2, 1).stopping(1).stopping(2)), None);
 }
 
 #[test]
-fn dead_voters_are_removed_with_a_draining_one_if_that_keeps_a_majority() {
+fn dead_voters_are_removed_with_a_stopping_one_if_that_keeps_a_majority() {
     // The voters 1, 2 and 4 remain. 4 is dead, but 1 and 2 are a majority.
-    assert_voters(&view(4, 4).dead(4).draining(3), &[1, 2, 4]);
+    assert_voters(&view(4, 4).dead(4).stopping(3), &[1, 2, 4]);
     // Of 1, 2, 4 and 5, two would be dead: no majority.
-    assert_voters(&view(5, 5).dead(4).dead(5).draining(3), &[1, 2]);
+    assert_voters(&view(5, 5).dead(4).dead(5).stopping(3), &[1, 2]);
     assert_eq!(
-        next_change(&view(5, 5).dead(3).dead(4).dead(5).draining(2)),
+        next_change(&view(5, 5).dead(3).dead(4).dead(5).stopping(2)),
         None
     );
 }
@@ -200,11 +194,11 @@ fn any_view() -> impl Strategy<Value = MembershipView> {
     );
     let member =
         member.prop_map(
-            |(name, away, is_caught_up, draining, is_node_removed)| ObservedMember {
+            |(name, away, is_caught_up, stopping, is_node_removed)| ObservedMember {
                 name: format!("n{name}"),
                 unreachable_for: away.map(Duration::from_secs),
                 is_caught_up,
-                draining_for: draining.map(Duration::from_secs),
+                stopping_for: stopping.map(Duration::from_secs),
                 is_node_removed,
             },
         );

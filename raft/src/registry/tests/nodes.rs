@@ -302,3 +302,41 @@ fn the_active_version_is_never_above_what_some_node_knows() {
     assert_applied(&mut registry, remove_node(node("b")));
     assert_applied(&mut registry, raise(3));
 }
+
+fn drain_node(name: &str, revision: u32) -> Command {
+    Command::DrainNode(crate::NodeDrain {
+        node: node(name),
+        revision,
+        at: time(1),
+    })
+}
+
+#[test]
+fn of_two_drains_at_once_the_one_that_would_leave_no_node_is_refused() {
+    let mut registry = registry_of(&["a", "b"]);
+    assert_applied(&mut registry, drain_node("a", 0));
+    assert_eq!(registry.apply(drain_node("b", 0)), CommandOutcome::Stale);
+    assert_eq!(state(&registry, "b").1, NodeState::Alive);
+    // The last node can still stop.
+    assert_applied(
+        &mut registry,
+        change_node(node("b"), 0, NodeState::Draining),
+    );
+}
+
+#[test]
+fn a_drained_node_is_stopping_only_after_it_has_said_so() {
+    let mut registry = registry_of(&["a", "b"]);
+    for (command, is_stopping) in [
+        (drain_node("a", 0), false),
+        // A late copy of an earlier change.
+        (change_node(node("a"), 0, NodeState::Draining), false),
+        (change_node(node("a"), 1, NodeState::Draining), true),
+        (drain_node("a", 2), true),
+    ] {
+        registry.apply(command.clone());
+        let known = registry.node(&node("a").name).unwrap();
+        assert_eq!(known.state, NodeState::Draining);
+        assert_eq!(known.is_stopping(), is_stopping, "{command:?}");
+    }
+}

@@ -215,6 +215,7 @@ fn golden_name(command: &Command) -> &'static str {
         Command::MoveQueue { .. } => "move-queue",
         Command::DeleteQueue { .. } => "delete-queue",
         Command::RemoveQueue { .. } => "remove-queue",
+        Command::DrainNode(_) => "drain-node",
         Command::OfVersion2 => unreachable!("it has no recorded bytes"),
     }
 }
@@ -289,6 +290,27 @@ fn every_command_is_written_as_it_was_recorded() {
         let name = format!("entry-{}", golden_name(&command));
         assert_format(&name, &EncodedEntry::from(entry(12, command)));
     }
+}
+
+#[test]
+fn a_drain_that_keeps_the_vote_needs_version_2_and_is_written_as_it_was_recorded() {
+    let drain = Command::DrainNode(crate::NodeDrain {
+        node: node("a"),
+        revision: 0,
+        at: Timestamp::from_millis(7),
+    });
+    let mut drained = EncodedSnapshot {
+        registry: registry_of(&["a", "b"]),
+        ..snapshot()
+    };
+    assert_eq!(needed_version(&drained).get(), 1);
+    drained.registry.apply(drain.clone());
+    assert_eq!(needed_version(&drained).get(), 2);
+    assert_format("snapshot-drained-node", &drained);
+
+    assert_eq!(needed_version(&drain).get(), 2);
+    let name = format!("entry-{}", golden_name(&drain));
+    assert_format(&name, &EncodedEntry::from(entry(12, drain)));
 }
 
 #[test]

@@ -96,6 +96,14 @@ async fn a_dead_node_is_shown_removed_and_taken_in_again() {
     remove(&admin, &living_name)
         .await
         .expect_problem(409, "node_not_dead");
+    admin
+        .post_node_action(&living_name, "drain")
+        .await
+        .expect(204);
+    admin
+        .post_node_action(&node_name((dead + 2) % 3), "drain")
+        .await
+        .expect_problem(409, "last_node");
     remove(&admin, &dead_name).await.expect(204);
     remove(&admin, &dead_name)
         .await

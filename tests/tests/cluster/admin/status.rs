@@ -78,7 +78,8 @@ async fn a_cluster_is_shown_as_a_table_and_a_dead_node_in_the_exit_status() {
 
 #[tokio::test]
 async fn without_a_leader_the_exit_status_is_1() {
-    let cluster = start(NO_KAFKA, &[]).await;
+    let cluster = start(TestKafka::shared().await.bootstrap(), &[]).await;
+    cluster.node(0).wait_for_log("kafka is reachable").await;
     cluster.kill(1).await;
     cluster.kill(2).await;
     wait_for_status(&cluster.node(0).admin(), "there is no leader", |cluster| {

@@ -42,12 +42,12 @@ fn any_node_drains_and_removes_another_and_all_report_the_same_cluster() {
             cluster.run_for(ms(100));
             owns_nothing(number).unwrap();
         }
-        // A leader steps down only when its process ends.
+        // A node gives up its vote and its leadership only when its process ends.
         let was_leader = first.1 == name(number).as_str();
         let role = if was_leader {
             Role::Leader
         } else {
-            Role::Learner
+            Role::Voter
         };
         assert_eq!(report(cluster, other).nodes[number].role, Some(role));
         (0..2).for_each(|_| change(cluster, Change::Undrain, number).unwrap());

@@ -1,8 +1,10 @@
 //! Nodes give up their votes before they stop, one or several at once.
 
+use sluice_raft::ProtocolVersion;
+
 use super::*;
 use crate::cluster::now;
-use crate::simulate;
+use crate::{choose_by_seed, simulate};
 
 #[test]
 fn several_nodes_can_stop_at_once_and_the_rest_keeps_a_majority() {
@@ -90,7 +92,7 @@ fn a_draining_sole_voter_hands_over_to_a_new_voter() {
     simulate(1, || {
         let (mut cluster, _) = start::<2>();
         stop_gracefully(&mut cluster, &[1]);
-        drain(&mut cluster, 0);
+        assert_eq!(demote(&mut cluster, &[0]), [DemotionResult::StaysVoter]);
         start_node(&mut cluster, 1);
         wait_for_leases(&mut cluster);
         stop_gracefully(&mut cluster, &[0]);
@@ -108,5 +110,45 @@ fn a_cluster_of_one_stops_without_waiting_for_a_successor() {
         assert!(now() - began_at < ms(1_000));
         restart(&mut cluster, only);
         wait_for_leases(&mut cluster);
+    });
+}
+
+#[test]
+fn a_drained_node_keeps_its_vote_so_another_one_may_die() {
+    simulate(2, || {
+        let (mut cluster, all @ [leader, drained, follower]) = start();
+        drain(&mut cluster, drained);
+        cluster.run_and_check(ms(4_000), || assert_eq!(voters(leader), all.into()));
+
+        let dies = choose_by_seed(&[leader, follower]);
+        let dead = incarnation(dies);
+        cluster.kill(dies);
+        wait_until_dead(&mut cluster, drained, &dead);
+        let undrained = cluster.call(drained, |node| async move {
+            node.member.undrain(&name(drained)).await
+        });
+        assert_eq!(undrained, Ok(()));
+    });
+}
+
+#[test]
+fn a_drained_node_takes_over_from_stopping_voters_and_gives_up_its_own_vote_when_it_stops() {
+    simulate(1, || {
+        let (mut cluster, [leader, first, second]) = start();
+        drain(&mut cluster, first);
+        drain(&mut cluster, second);
+        stop_gracefully(&mut cluster, &[leader, first]);
+        wait_for_voters(&mut cluster, &[second]);
+    });
+}
+
+/// Nodes of the first release cannot read the drain that keeps the vote.
+#[test]
+fn under_protocol_version_1_a_drain_works_and_takes_the_vote() {
+    simulate(1, || {
+        network().version = Some(ProtocolVersion::from_number(1));
+        let (mut cluster, [leader, drained, other]) = start();
+        drain(&mut cluster, drained);
+        wait_for_voters(&mut cluster, &[leader, other]);
     });
 }

@@ -135,7 +135,7 @@ fn a_draining_follower_leaves_the_election_to_another() {
     simulate(1, || {
         let (mut cluster, [leader, a, b]) = start();
         // The lower the number, the sooner a node starts an election.
-        drain(&mut cluster, a.min(b));
+        drain_to_stop(&mut cluster, a.min(b));
         wait_for_equal_logs(&mut cluster);
         assert_eq!(voters(leader).len(), 3);
         cluster.kill(leader);
@@ -149,7 +149,7 @@ fn a_draining_node_leads_if_no_other_can_even_after_its_restart() {
     simulate(2, || {
         let (mut cluster, [leader, drains, lags]) = start();
         begin(&mut cluster, Fault::Isolation, lags);
-        drain(&mut cluster, drains);
+        drain_to_stop(&mut cluster, drains);
         cluster.kill(leader);
         let is_restarted = choose_by_seed(&[false, true]);
         if is_restarted {
@@ -165,8 +165,8 @@ fn a_draining_node_leads_if_no_other_can_even_after_its_restart() {
 fn draining_nodes_elect_a_leader_quickly_if_the_successor_fails() {
     simulate(2, || {
         let (mut cluster, [leader, drains, successor]) = start();
-        drain(&mut cluster, leader);
-        drain(&mut cluster, drains);
+        drain_to_stop(&mut cluster, leader);
+        drain_to_stop(&mut cluster, drains);
         wait_for_equal_logs(&mut cluster);
         let former_term = term(leader);
         begin(&mut cluster, Fault::Isolation, successor);

@@ -3,8 +3,8 @@
 use sluice_raft::agent::KafkaContact::{self, Lost, New, Stable, Unsteady};
 
 use super::*;
-use crate::scenarios::{Fault, begin};
-use crate::simulate;
+use crate::scenarios::{Fault, begin, end};
+use crate::{choose_by_seed, simulate};
 
 fn set_contacts<const N: usize>(contacts: [(usize, KafkaContact); N]) {
     network().kafka_contacts.extend(contacts);
@@ -90,5 +90,35 @@ fn a_restart_does_not_end_an_exclusion_while_no_node_is_known_to_reach_kafka() {
         let excluded = incarnation(number);
         restart(&mut cluster, number);
         assert!(wait_for_successor(&mut cluster, leader, &excluded).is_excluded);
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_from_everything_is_not_ready_and_works_at_once_afterwards() {
+    simulate(4, || {
+        let (mut cluster, [leader, follower, witness]) = start();
+        let number = choose_by_seed(&[leader, follower]);
+        // The others have reached Kafka for long enough that this node could be excluded.
+        cluster.run_for(ms(10_000 + fastrand::u64(..2_000)));
+        let former = incarnation(number);
+        let faults = [Fault::Isolation, Fault::NoKafka];
+        for fault in faults {
+            begin(&mut cluster, fault, number);
+        }
+        cluster.run_for(ms(3_100));
+        cluster.run_and_check(ms(9_000), || {
+            assert_eq!(absence(number), Some(Absence::CutOff));
+        });
+
+        for fault in faults {
+            end(&mut cluster, fault, number);
+        }
+        // A simulated node checks Kafka every two seconds.
+        cluster.wait_for(ms(3_500), || {
+            let entry = registry(witness).node(&former.name).unwrap();
+            let works = entry.id != former && entry.accepts_work() && absence(number).is_none();
+            require(works, format!("n{number} is {entry:?}"))
+        });
+        assert_excluded(&mut cluster, &[]);
     });
 }

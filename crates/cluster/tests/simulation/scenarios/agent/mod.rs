@@ -7,8 +7,10 @@ mod demotion;
 mod elections;
 mod exclusion;
 mod failover;
+mod lag;
 mod metrics;
 mod node_changes;
+mod old_volumes;
 mod placement;
 mod quorum;
 mod served_once;
@@ -18,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use sluice_cluster::NodeIdentity;
 use sluice_cluster::operations::Effect;
+use sluice_cluster::{Absence, NodeIdentity};
 use sluice_raft::agent::{ClusterReport, DemotionResult, NodeAgent};
 use sluice_raft::{
     Command, CommandOutcome, ConsensusStatus, NodeState, RegistryHandle, SessionView,
@@ -75,6 +77,15 @@ fn incarnations() -> Vec<NodeId> {
 
 fn lease(number: usize) -> Duration {
     identity(number).remaining_lease()
+}
+
+/// Returns why the node is not ready, apart from an exclusion.
+fn absence(number: usize) -> Option<Absence> {
+    let reaches_kafka = !network().without_kafka.contains(&number);
+    let node = node(number).unwrap();
+    // The age of the last contact with the leader is read from the runtime's clock.
+    let _runtime = node.runtime.enter();
+    node.member.absence(reaches_kafka)
 }
 
 fn raft_status(number: usize) -> ConsensusStatus {
@@ -210,11 +221,19 @@ fn drain(cluster: &mut Cluster, number: usize) {
     drained.unwrap();
 }
 
-/// Drains these nodes at once, and waits until each knows whether it can give up its vote.
+fn drain_to_stop(cluster: &mut Cluster, number: usize) {
+    let drained = cluster.call(number, |node| async move {
+        node.membership().agent.drain_to_stop().await
+    });
+    drained.unwrap();
+}
+
+/// Begins to stop these nodes at once, and waits until each knows whether it can give up its vote.
 fn demote(cluster: &mut Cluster, numbers: &[usize]) -> Vec<DemotionResult> {
     let demotion = |node: Arc<Node>| async move {
-        node.member.drain(&name(node.number)).await.unwrap();
-        node.membership().agent.wait_for_demotion(PATIENCE).await
+        let agent = &node.membership().agent;
+        agent.drain_to_stop().await.unwrap();
+        agent.wait_for_demotion(PATIENCE).await
     };
     let nodes = numbers.iter().map(|number| node(*number).unwrap());
     let tasks = Vec::from_iter(nodes.map(|node| node.runtime.clone().spawn(demotion(node))));

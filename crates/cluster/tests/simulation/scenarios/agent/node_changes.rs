@@ -4,7 +4,7 @@ use sluice_raft::ProtocolVersion;
 use sluice_raft::agent::{NodeChangeError, NodePhase};
 
 use super::*;
-use crate::simulate;
+use crate::{choose_by_seed, simulate};
 
 fn is_removed(witness: usize, number: usize) -> Result<(), String> {
     let entry = registry(witness).node(&name(number));
@@ -42,6 +42,26 @@ fn a_node_drains_and_comes_back_whoever_is_asked() {
                 assert_eq!(agent.drain(&name(9)).await, Err(NodeChangeError::Unknown));
             });
         }
+    });
+}
+
+#[test]
+fn the_last_node_that_accepts_work_cannot_be_drained() {
+    simulate(2, || {
+        network().version = choose_by_seed(&[None, Some(ProtocolVersion::from_number(1))]);
+        let (mut cluster, [leader, drained, dies]) = start();
+        let dead = incarnation(dies);
+        cluster.kill(dies);
+        wait_until_dead(&mut cluster, leader, &dead);
+        drain(&mut cluster, drained);
+
+        let agent = agent(leader);
+        cluster.call(leader, |_| async move {
+            let refused = agent.drain(&name(leader)).await;
+            assert_eq!(refused, Err(NodeChangeError::LastNode));
+            assert_eq!(agent.drain(&name(drained)).await, Ok(()));
+        });
+        assert_alive(leader, &[incarnation(leader)]);
     });
 }
 

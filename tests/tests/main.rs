@@ -25,6 +25,7 @@ mod rest_proxy;
 mod sessions;
 mod streams;
 mod transactions;
+mod upgrade;
 
 /// Cargo does not look for further programs in this folder, so a file that is not listed above, or
 /// in the `mod.rs` of its feature, would never run.

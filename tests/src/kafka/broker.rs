@@ -88,7 +88,7 @@ impl BrokerSetup {
 }
 
 impl Broker {
-    /// Writes the settings of a broker and formats its data folder.
+    /// Writes the settings of a broker and formats its data folder, unless the test brings one.
     pub(crate) fn prepare(
         setup: BrokerSetup,
         common: &SharedSettings,
@@ -115,7 +115,7 @@ impl Broker {
         local_settings::write(broker.run.path(), &text)?;
         if common.zookeeper {
             broker.zookeeper = Some(broker.launch_zookeeper()?);
-        } else {
+        } else if !common.overrides.contains_key("log.dirs") {
             broker.format_data(common.is_controller(broker.id))?
         }
         Ok(broker)

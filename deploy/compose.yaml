@@ -67,7 +67,7 @@ services:
     restart: unless-stopped
     depends_on: [sluice-0, sluice-1, sluice-2]
     ports: ["127.0.0.1:8080:8080"]
-    volumes: [./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro]
+    volumes: [./balancers/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro]
 
   kafka:
     image: apache/kafka:4.4.0

@@ -1,4 +1,5 @@
-"""Runs a load balancer in front of the nodes, with its file from deploy/. Only the addresses are changed."""
+"""Runs a load balancer in front of the nodes, with its file from deploy/balancers/.
+Only the addresses are changed."""
 
 import shutil
 
@@ -37,10 +38,10 @@ def start(harness, name):
 def start_with_changes(harness, name, port, changes):
     """Replaces texts in its file, and returns when it forwards plain HTTP from this port."""
     file_name = FILES[name][0]
-    text = (live.ROOT / "deploy" / file_name).read_text()
+    text = (live.ROOT / "deploy/balancers" / file_name).read_text()
     for old, new in changes.items():
         if text.count(old) != 1:
-            raise Failure(f"deploy/{file_name} must have {old!r} once")
+            raise Failure(f"deploy/balancers/{file_name} must have {old!r} once")
         text = text.replace(old, new)
     file = harness.folder / file_name
     file.write_text(text)

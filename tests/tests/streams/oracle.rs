@@ -350,7 +350,7 @@ async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated
 async fn each_client_gets_exactly_its_records_behind_haproxy() {
     let kafka = TestKafka::shared().await;
     let cluster = start_cluster(TestCluster::builder(kafka.bootstrap())).await;
-    let config = include_str!("../../../deploy/haproxy.cfg");
+    let config = include_str!("../../../deploy/balancers/haproxy.cfg");
     let mut config = config.replace("bind :8080", "bind {address}");
     for (number, node) in cluster.nodes().iter().enumerate() {
         let address = node.url().replace("http://", "");

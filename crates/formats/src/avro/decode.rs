@@ -30,6 +30,7 @@ pub(super) fn decode(
     let mut decoder = AvroDecoder {
         schema,
         dialect,
+        omits_length: schema.omits_length(dialect),
         data,
         items_left: data.len() + MAX_EMPTY_ITEMS,
         max_json_end: start.saturating_add(max_json_len(data)),
@@ -52,6 +53,7 @@ pub(super) fn decode(
 struct AvroDecoder<'a> {
     schema: &'a Schema,
     dialect: JsonDialect,
+    omits_length: bool,
     data: &'a [u8],
     /// How many more items the arrays and maps may have.
     items_left: usize,
@@ -215,6 +217,9 @@ impl<'a> AvroDecoder<'a> {
     }
 
     fn read_sized(&mut self) -> Option<&'a [u8]> {
+        if self.omits_length {
+            return self.take(self.data.len());
+        }
         let length = self.read_index()?;
         self.take(length)
     }

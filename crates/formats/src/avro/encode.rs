@@ -33,6 +33,7 @@ pub(super) fn encode_json(
         reported: work::Output(out.len()),
         out,
         schema,
+        omits_length: schema.omits_length(dialect),
         max_len,
         defaults: 0,
     };
@@ -43,6 +44,7 @@ struct AvroEncoder<'a> {
     out: &'a mut Vec<u8>,
     reported: work::Output,
     schema: &'a Schema,
+    omits_length: bool,
     max_len: usize,
     /// How many values were taken from defaults.
     defaults: usize,
@@ -324,7 +326,9 @@ impl AvroEncoder<'_> {
     }
 
     fn write_sized(&mut self, bytes: &[u8]) {
-        self.write_length(bytes.len());
+        if !self.omits_length {
+            self.write_length(bytes.len());
+        }
         self.out.extend_from_slice(bytes);
     }
 

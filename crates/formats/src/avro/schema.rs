@@ -3,6 +3,7 @@
 
 use super::json_value::JsonValue;
 use super::time::TimeType;
+use crate::JsonDialect;
 
 /// The types of a parsed Avro schema.
 #[derive(Debug)]
@@ -75,6 +76,17 @@ impl Schema {
 
     pub(super) fn get_type(&self, id: TypeId) -> &Type {
         &self.types[id.0]
+    }
+
+    /// Returns whether the data is only the bytes of the value, without their length. Confluent's
+    /// serializers write it so if the whole schema is `bytes`. Karapace follows the specification.
+    pub(super) fn omits_length(&self, dialect: JsonDialect) -> bool {
+        let is_bytes = match self.get_type(self.root).kind {
+            TypeKind::Bytes => true,
+            TypeKind::Decimal(decimal) => decimal.fixed_size.is_none(),
+            _ => false,
+        };
+        is_bytes && dialect != JsonDialect::Karapace
     }
 }
 

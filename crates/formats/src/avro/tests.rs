@@ -506,3 +506,19 @@ fn the_dialect_of_karapace_has_no_branches_and_times_as_text() {
     let of = json!({"type": "long", "logicalType": "timestamp-millis"});
     assert_eq!(convert(of, json!(i64::MAX)).0, i64::MAX);
 }
+
+#[test]
+fn a_schema_that_is_only_bytes_has_no_length_as_with_confluents_serializers() {
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2});
+    for (of, json, bytes) in [
+        (json!("bytes"), json!("hello"), &b"hello"[..]),
+        (json!({"type": "bytes"}), json!(""), b""),
+        (decimal, json!("12.50"), &[0x04, 0xe2]),
+        (json!(["null", "bytes"]), json!("hello"), b"\x02\x0ahello"),
+        (json!("string"), json!("hello"), b"\x0ahello"),
+    ] {
+        let schema = schema(&of);
+        assert_eq!(encoded(&schema, &json).unwrap(), bytes, "{of}");
+        assert_eq!(decoded(&schema, bytes), Some(json), "{of}");
+    }
+}

@@ -64,6 +64,10 @@ async fn look_up(request: &RequestContext, LookUp(query): LookUp) -> Result<Repl
             Code::UnknownSchema,
             "The schema registry has no such subject, version or id.",
         ),
+        SchemaError::Forbidden => Problem::new(
+            Code::UnknownSchema,
+            format!("The schema is not returned: {error}."),
+        ),
         SchemaError::Unusable(reason) => Problem::new(
             Code::SchemaRefused,
             format!("The schema is not returned: {reason}."),

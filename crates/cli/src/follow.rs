@@ -93,7 +93,7 @@ impl Args {
                 .map(|number| StreamPartitions([number].into())),
             until: self.until.map(|_| Until::End),
             key_format: None,
-            // In other formats, a tombstone and the JSON `null` look the same.
+            // Text keeps the exact bytes, which `produce` writes back.
             value_format: Some(ApiFormat(self.value_format.unwrap_or(Format::String))),
             protobuf_names: ApiProtobufNames(ProtobufNames::Json),
             protobuf_defaults: None,
@@ -160,6 +160,8 @@ struct Record<'a> {
     #[serde(borrow)]
     value: &'a RawValue,
     value_encoding: Option<String>,
+    /// A node of version 0.1.0 does not send it.
+    tombstone: Option<bool>,
     #[serde(borrow)]
     headers: Vec<Header<'a>>,
 }
@@ -211,9 +213,12 @@ fn headers_text(headers: &[Header<'_>]) -> String {
 fn value_text(record: &Record<'_>, format: Option<Format>) -> String {
     let value = record.value.get();
     if value == "null" {
-        return match format {
-            None | Some(Format::String | Format::Binary) => "(tombstone)".to_owned(),
-            Some(_) => "(tombstone or null)".to_owned(),
+        return match (record.tombstone, format) {
+            (Some(false), _) => value.to_owned(),
+            (Some(true), _) | (None, None | Some(Format::String | Format::Binary)) => {
+                "(tombstone)".to_owned()
+            }
+            (None, Some(_)) => "(tombstone or null)".to_owned(),
         };
     }
     if format.is_none()

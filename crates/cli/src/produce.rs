@@ -51,7 +51,9 @@ struct JsonRecord<'a> {
     value: Option<&'a RawValue>,
     value_encoding: Option<String>,
     value_format: Option<String>,
+    tombstone: Option<bool>,
     headers: Option<Value>,
+    all_headers: Option<Value>,
     binary_headers: Option<Value>,
     partition: Option<i32>,
     timestamp: Option<i64>,
@@ -79,12 +81,20 @@ fn json_record(line: &str, keeps_partition: bool) -> Result<NewRecord, String> {
     let text = |json: &RawValue| {
         serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned())
     };
+    let value = match (record.value, record.tombstone) {
+        (Some(_), Some(true)) => return Err("is a tombstone, but has a value".to_owned()),
+        (None, Some(false)) => Some("null".to_owned()),
+        (value, _) => value.map(text),
+    };
     Ok(NewRecord {
         key: record.key.map(text).map(Value::String),
         key_encoding: record.key_encoding,
-        value: record.value.map(text).map(Value::String),
+        value: value.map(Value::String),
+        // Only this record needs it, and a node of version 0.1.0 would refuse it in all others.
+        tombstone: record.tombstone.filter(|it| *it && record.key.is_none()),
         value_encoding: record.value_encoding,
         headers: record.headers,
+        all_headers: record.all_headers,
         binary_headers: record.binary_headers,
         partition: if keeps_partition {
             record.partition
@@ -176,7 +186,7 @@ async fn write(
         return Ok(());
     }
     let query = ProduceQuery {
-        key_format: ProduceFormat(Format::String),
+        key_format: Some(ProduceFormat(Format::String)),
         value_format: ProduceFormat(Format::String),
         compression: None,
         is_async: None,

@@ -22,6 +22,8 @@ use crate::schema::{
 use crate::*;
 
 const LONG: Duration = Duration::from_secs(60);
+/// A registry of these tests sends this body with the status 403.
+pub(crate) const FORBIDDEN: &str = r#"{"error_code":403,"message":"Forbidden"}"#;
 pub(crate) const CACHE_BYTES: u64 = 64 << 20;
 pub(crate) const WORKERS: WorkerConfig = WorkerConfig {
     args: &["--exact", "tests::worker_process", "--ignored"],
@@ -128,6 +130,7 @@ pub(crate) async fn serve_with(
             let path = head.split(' ').nth(1).unwrap();
             let not_deleted = || by_path.get(path.strip_suffix("?deleted=true")?);
             let (status, body) = match by_path.get(path).or_else(not_deleted) {
+                Some(body) if body == FORBIDDEN => (403, FORBIDDEN),
                 Some(body) => (200, body.as_str()),
                 None => (404, r#"{"error_code":40403}"#),
             };
@@ -149,7 +152,7 @@ pub(crate) async fn serializer(
         message_type: None,
     };
     let topic = "t".parse().unwrap();
-    let key = (Format::Json, &choice);
+    let key = (None, &choice);
     let pair = Serializer::pair(
         &topic,
         key,
@@ -236,7 +239,7 @@ async fn the_records_of_real_serializers_are_read_and_written() {
             message_type: case["message"].as_str().map(str::to_owned),
         };
         let topic = "t".parse().unwrap();
-        let key = (Format::Json, &choice);
+        let key = (None, &choice);
         let chosen = (schema_type.format, &choice);
         let deadline = Deadline::after(LONG);
         let pair = Serializer::pair(&topic, key, chosen, Some(&registry), deadline);
@@ -444,15 +447,9 @@ proptest! {
         format in prop::sample::select(&[Format::String, Format::Json, Format::Binary][..]),
         is_list: bool,
     ) {
-        // The documented exceptions: JSON loses the white space around it, and an object has a
-        // name only once.
+        // The documented exception: JSON loses the white space around it.
         let trimmed = value.as_deref().map(<[u8]>::trim_ascii);
         prop_assume!(format != Format::Json || trimmed == value.as_deref());
-        let mut given = given;
-        if !is_list {
-            given.sort();
-            given.dedup_by(|a, b| a.0 == b.0);
-        }
         let headers = given.iter().map(|(name, value)| (name.as_bytes(), value.as_deref()));
         let headers: RecordHeaders = headers.collect();
         let shape = if is_list { HeadersFormat::List } else { HeadersFormat::Object };
@@ -460,7 +457,7 @@ proptest! {
         let members: HashMap<&str, Option<&RawValue>> = serde_json::from_slice(&json).unwrap();
         let member = |name| Some((*members.get(name)?)?.get().as_bytes());
 
-        let copied = read_headers(member("headers").unwrap(), member("binary_headers"));
+        let copied = read_headers(member("headers"), member("binary_headers"), member("all_headers"));
         prop_assert_eq!(&copied.unwrap(), &headers);
         let serializer = Serializer::without_schema(Part::VALUE, format).unwrap();
         let is_base64 = member("value_encoding").is_some();

@@ -33,6 +33,7 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 const HEADER_BUDGET: usize = 3 << 10;
 const MAX_KEY_BYTES: usize = 1 << 10;
 
+const ALL_HEADERS: &str = "ce-kafkaallheaders";
 const HEADERS_OMITTED: &str = "ce-kafkaheadersomitted";
 const KEY_OMITTED: &str = "ce-kafkakeyomitted";
 
@@ -107,6 +108,9 @@ struct RecordJson<'a> {
     #[serde(borrow)]
     binary_headers: Option<&'a RawValue>,
     omitted_headers: Option<u64>,
+    /// Present if `headers` lacks a header.
+    #[serde(borrow)]
+    all_headers: Option<&'a RawValue>,
 }
 
 impl Event {
@@ -275,6 +279,13 @@ impl Event {
         }
         if parsed.omitted_headers.is_some() {
             self.set(HEADERS_OMITTED, true);
+        }
+        if let Some(list) = parsed.all_headers {
+            self.set(ALL_HEADERS, list.get());
+            // It repeats the others, which may have used the budget already.
+            if self.headers.values().map(HeaderValue::len).sum::<usize>() > HEADER_BUDGET {
+                self.headers.remove(ALL_HEADERS);
+            }
         }
         Ok(())
     }

@@ -394,7 +394,7 @@ choice! {
     /// How a key or value is written to Kafka. `json`: the JSON text exactly as it was sent; `string`:
     /// the text of a JSON string; `binary`: the bytes that a JSON string has in base64; `avro`,
     /// `protobuf`, `json_schema`: the value in that format, after the id of its schema.
-    pub ProduceFormat(Format) as "ProduceFormat" default "json" except Auto {
+    pub ProduceFormat(Format) as "ProduceFormat" except Auto {
         String = "string", Json = "json", Binary = "binary", Avro = "avro", Protobuf = "protobuf",
         JsonSchema = "json_schema",
     }
@@ -485,6 +485,14 @@ pub struct PayloadNotes {
     /// With the format `auto`: the schema with which `value` was decoded.
     #[schema(required = false)]
     value_schema: RecordSchema,
+    /// Present if `value` is `null`. `true`: it is a Kafka null; `false`: the record has bytes that
+    /// mean null in their format.
+    #[schema(required = false)]
+    tombstone: bool,
+    /// Present if the object `headers` lacks a header, for example because its name is repeated: all
+    /// headers, in order.
+    #[schema(required = false)]
+    all_headers: Vec<NewHeader>,
     /// The names of the headers whose values are returned as base64, because they are not UTF-8.
     #[schema(required = false)]
     binary_headers: Vec<String>,
@@ -584,7 +592,7 @@ choice! {
 }
 
 choice! {
-    /// How the headers of a record are returned. `object`: by name, and if a name is repeated only the
-    /// last one; `list`: all, in order.
+    /// How the headers of a record are returned. `object`: by name, with the last value of a repeated
+    /// name, and then also as the list `all_headers`; `list`: all, in order.
     pub ApiHeadersFormat(HeadersFormat) as "HeadersFormat" { Object = "object", List = "list" }
 }

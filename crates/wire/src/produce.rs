@@ -11,9 +11,10 @@ use crate::schemas::ApiSchemaReference;
 #[derive(Serialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 pub struct ProduceQuery {
-    /// The format of the keys; by default `json`
-    pub key_format: ProduceFormat,
+    /// The format of the keys. By default, a JSON string is stored as its text, and other JSON as it is
+    pub key_format: Option<ProduceFormat>,
     /// The format of the values; by default `json`
+    #[schema(default = "json")]
     pub value_format: ProduceFormat,
     /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
     pub compression: Option<ApiCompression>,
@@ -52,7 +53,7 @@ pub struct ApiProduceRequest {
     pub register_value_schema: Option<NewSchema>,
 }
 
-/// A record to write. It needs a key or a value.
+/// A record to write. It needs a key, a value or `tombstone`.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewRecord {
@@ -60,10 +61,15 @@ pub struct NewRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub key: Option<Value>,
-    /// The value, in the format that `value_format` names. `null` or absent is a Kafka null.
+    /// The value, in the format that `value_format` names. `null` or absent is a Kafka null, unless
+    /// `tombstone` is `false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub value: Option<Value>,
+    /// Whether the value is a Kafka null. With `false`, the value `null` is stored in `value_format`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = bool, required = false, nullable)]
+    pub tombstone: Option<bool>,
     /// The partition. Without it, the key decides, in the same way as in Java producers. Without a
     /// key, the partition is random.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,6 +89,11 @@ pub struct NewRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = NewHeaders, required = false, nullable)]
     pub headers: Option<Value>,
+    /// The `all_headers` of a record that was read. Each name keeps all its values, unless `headers`
+    /// changes it or leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Vec<NewHeader>, required = false, nullable)]
+    pub all_headers: Option<Value>,
     /// The names of the headers whose values are base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Vec<String>, required = false, nullable)]

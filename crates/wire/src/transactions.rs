@@ -10,9 +10,10 @@ use crate::produce::{NewRecord, ProducedRecord};
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 pub struct TransactionQuery {
-    /// The format of all keys; by default `json`
-    pub key_format: ProduceFormat,
+    /// The format of all keys. By default, a JSON string is stored as its text, and other JSON as it is
+    pub key_format: Option<ProduceFormat>,
     /// The format of all values; by default `json`
+    #[schema(default = "json")]
     pub value_format: ProduceFormat,
     /// How batches are compressed; by default the node's `compression.type`, and otherwise `none`
     pub compression: Option<ApiCompression>,

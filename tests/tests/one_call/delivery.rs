@@ -60,7 +60,7 @@ async fn values_and_keys_are_shown_as_what_they_are() {
             json!({"key": "/g==", "key_encoding": "base64", "key_error": "the key is not UTF-8",
                    "value": "/wA=", "value_encoding": "base64", "value_error": "the value is not UTF-8"}),
         ),
-        message(3, json!({"key": "gone", "value": null})),
+        message(3, json!({"key": "gone", "value": null, "tombstone": true})),
     ];
     assert_eq!(shown, expected);
 }

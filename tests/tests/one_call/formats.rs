@@ -90,6 +90,96 @@ async fn keys_and_values_are_written_and_read_in_the_format_of_the_request() {
 }
 
 #[tokio::test]
+async fn without_a_format_a_text_key_is_its_text_on_every_route_and_other_json_stays() {
+    let topic = TestTopic::create(8).await;
+    let client = topic.client();
+    let name = topic.name();
+    let keys = [
+        (json!("order-1"), "order-1"),
+        (json!("a\"\né"), "a\"\né"),
+        (json!(7), "7"),
+        (json!({"id": "a"}), r#"{"id":"a"}"#),
+    ];
+    let mut of_batch = Vec::new();
+    let mut of_transaction = Vec::new();
+    for (key, _) in &keys {
+        let record = json!({"topic": name, "key": key, "value": 1});
+        client
+            .call(Method::POST, "/produce", record.clone())
+            .await
+            .expect(200);
+        of_batch.push(json!({"key": key, "value": 1}));
+        of_transaction.push(record);
+    }
+    client
+        .produce(name, &[], json!({"records": of_batch}))
+        .await
+        .expect(200);
+    let body = json!({"records": of_transaction});
+    client
+        .call(Method::POST, "/api/transactions", body)
+        .await
+        .expect(200);
+    let all_visible = async || {
+        let read = topic.kafka().read_all(name).await.unwrap();
+        <[_; 12]>::try_from(read)
+    };
+    let limit = std::time::Duration::from_secs(60);
+    let read = sluice_tests::eventually(limit, "all records are visible", all_visible).await;
+    for (_, stored) in keys {
+        let of_key = read
+            .iter()
+            .filter(|it| it.key.as_deref() == Some(stored.as_bytes()));
+        let partitions: Vec<_> = of_key.map(|it| it.partition).collect();
+        assert_eq!(
+            partitions.len(),
+            3,
+            "each route must store the key {stored}"
+        );
+        assert_eq!(partitions, [partitions[0]; 3], "{stored}");
+    }
+}
+
+#[tokio::test]
+async fn a_message_is_written_back_with_its_kind_of_null_and_all_its_headers() {
+    let source = TestTopic::create(1).await;
+    let copy = TestTopic::create(1).await;
+    let client = source.client();
+    let headers = json!([{"key": "a", "value": "1"}, {"key": "a", "value": "2"}]);
+    let records = [false, true].map(|it| json!({"tombstone": it, "headers": headers}));
+    client
+        .produce(source.name(), &[], json!({"records": records}))
+        .await
+        .expect(200);
+    let newest = client.request(Method::GET, &format!("/messages/{}", source.name()));
+    let newest = client.send(newest).await.expect(200);
+    for mut message in newest.json.as_array().unwrap().clone() {
+        for member in ["partition", "offset", "timestamp"] {
+            message.as_object_mut().unwrap().remove(member);
+        }
+        message["topic"] = copy.name().into();
+        client
+            .call(Method::POST, "/produce", message)
+            .await
+            .expect(200);
+    }
+    let read = copy.kafka().read_all(copy.name()).await.unwrap();
+    let values: Vec<_> = read.iter().map(|it| it.value.as_deref()).collect();
+    assert_eq!(values, [Some(&b"null"[..]), None]);
+    let headers = [b"1", b"2"].map(|value| ("a".to_owned(), Some(value.to_vec())));
+    assert!(read.iter().all(|it| it.headers == headers), "{read:?}");
+
+    let contradiction = json!({"topic": copy.name(), "value": 1, "tombstone": true});
+    let refused = client.call(Method::POST, "/produce", contradiction).await;
+    assert!(
+        refused
+            .expect_problem(422, "invalid_field")
+            .text
+            .contains("tombstone")
+    );
+}
+
+#[tokio::test]
 async fn a_key_format_gives_the_same_bytes_and_partition_as_in_the_batch_api() {
     let topic = TestTopic::create(8).await;
     let client = topic.client();

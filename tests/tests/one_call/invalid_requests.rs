@@ -23,7 +23,7 @@ async fn all_errors_are_reported_at_once() {
         ("/consume", json!({"topic": "t".repeat(249)}), &["group_id"]),
         (
             "/produce",
-            json!({"topic": 7, "key": {}, "partition": 1}),
+            json!({"topic": 7, "key": {}, "key_format": "string", "partition": 1}),
             &["key", "partition", "topic", "value"],
         ),
         // Both names of a field.

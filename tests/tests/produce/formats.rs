@@ -20,7 +20,9 @@ async fn json_is_stored_byte_for_byte() {
         .map(|text| format!("{{ \"value\" :\n {text} , \"key\":{text}}}"))
         .collect();
     let body = format!("{{\"records\" : [{}]}}", records.join(" ,\t"));
-    post(&client, &topic, "", body).await.expect(200);
+    post(&client, &topic, "?key_format=json", body)
+        .await
+        .expect(200);
     let read = read_all(kafka, &topic).await;
     for (record, text) in read.iter().zip(texts) {
         assert_eq!(record.text(), text);

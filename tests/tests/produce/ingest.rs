@@ -63,6 +63,7 @@ async fn a_body_is_stored_unchanged_with_key_and_headers_from_the_request() {
         ("accept", "text/plain"),
         ("idempotency-key", "7"),
         ("x-event", "push"),
+        ("x-event", "tag"),
     ];
     let query = "key_header=Idempotency-Key&header=a=1=2&copy_header=X-Event&copy_header=x-none";
     send(query, &headers, b"\x89PNG\0").await;
@@ -80,7 +81,7 @@ async fn a_body_is_stored_unchanged_with_key_and_headers_from_the_request() {
     ];
     send("", &event, b"1\n2").await;
     let expected = [
-        "7|a=1=2,x-event=push,content-type=image/png|\u{fffd}PNG\0",
+        "7|a=1=2,x-event=push,x-event=tag,content-type=image/png|\u{fffd}PNG\0",
         &format!("18446744073709551617|tag=b|{json}"),
         "k||",
         "p|ce_id=1,ce_partitionkey=p,ce_source=/shop €,ce_specversion=1.0,ce_type=paid,content-type=application/x-ndjson|1\n2",

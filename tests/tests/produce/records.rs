@@ -78,9 +78,8 @@ async fn a_key_goes_to_the_partition_where_javas_producers_put_it() {
         .iter()
         .map(|(key, _)| json!({"key": key}))
         .collect();
-    let query = [("key.format", "string")];
     let body = json!({"records": records});
-    client.produce(&topic, &query, body).await.expect(200);
+    client.produce(&topic, &[], body).await.expect(200);
     let found: BTreeMap<String, i32> = read_all(kafka, &topic)
         .await
         .into_iter()

@@ -222,8 +222,8 @@ impl Mapping {
             None if NDJSON_TYPES.contains(&&*media_type) && !is_cloud_event => Split::Lines,
             None => Split::None,
         };
-        if let Some(value) = content_type.filter(|_| mapping.split == Split::None) {
-            mapping.copy_once(&CONTENT_TYPE, value.as_bytes());
+        if content_type.is_some() && mapping.split == Split::None {
+            mapping.copy_once(&CONTENT_TYPE, sent);
         }
         if query.key.is_some() || query.key_header.is_some() || query.key_pointer.is_some() {
             let of_header = query.key_header.and_then(|name| sent.get(name.0));
@@ -250,9 +250,7 @@ impl Mapping {
             }
             "copy_header" => {
                 let CopiedHeader(name) = CopiedHeader::parse(given)?;
-                if let Some(value) = sent.get(&name) {
-                    self.copy_once(&name, value.as_bytes());
-                }
+                self.copy_once(&name, sent);
             }
             _ if self.header_pointers.len() == MAX_HEADER_POINTERS => {
                 return Err(format!("can be given at most {MAX_HEADER_POINTERS} times"));
@@ -266,12 +264,15 @@ impl Mapping {
         Ok(())
     }
 
-    /// Adds a request header, unless the records have one with this name. So a short query cannot
-    /// multiply a long header.
-    fn copy_once(&mut self, name: &HeaderName, value: &[u8]) {
+    /// Adds all values of a request header, unless the records have one with this name. So a short
+    /// query cannot multiply a long header.
+    fn copy_once(&mut self, name: &HeaderName, sent: &HeaderMap) {
+        let values = sent.get_all(name);
         let name = name.as_str().as_bytes();
         if self.headers.iter().all(|header| header.name != name) {
-            self.headers.push(name, Some(value));
+            for value in values {
+                self.headers.push(name, Some(value.as_bytes()));
+            }
         }
     }
 

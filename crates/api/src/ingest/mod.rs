@@ -175,7 +175,7 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
         let part = ProduceRequest {
             topic: topic.clone(),
             // This format writes any bytes unchanged.
-            key_format: Format::Json,
+            key_format: Some(Format::Json),
             value_format: Format::Json,
             key_schema: SchemaChoice::default(),
             value_schema: SchemaChoice::default(),

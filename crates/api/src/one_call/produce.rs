@@ -8,7 +8,7 @@ use sluice_cluster::ClusterClock;
 use sluice_http::error::all_records_failed;
 use sluice_http::input::body::parse_body;
 use sluice_http::input::json::{
-    AnyJson, JsonVisitor, error_reason, parse_headers, parse_scalar, unreadable_body,
+    AnyJson, JsonVisitor, SentHeaders, error_reason, parse_scalar, unreadable_body,
 };
 use sluice_http::openapi::{field_among, fields_absent};
 use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
@@ -16,6 +16,7 @@ use sluice_queues::{SharedClock, add_delay_header};
 use sluice_wire::queues::Delay;
 
 use crate::prelude::*;
+use crate::produce::body::apply_tombstone;
 use crate::produce::schema_choice::{
     FORMAT_RULES, SCHEMA_FORMATS, choose_schema, require_schema_format,
 };
@@ -24,7 +25,7 @@ operation! {
     /// Writes one message to a topic.
     ///
     /// The response comes when all in-sync replicas have the message. By default, the value is
-    /// stored byte for byte as it was sent, and the key as plain text. For several messages in one
+    /// stored byte for byte as it was sent, and a text key as its text. For several messages in one
     /// request, use `POST /api/topics/{topic}/produce`.
     PRODUCE: POST "/produce" => serve_here(produce),
     effect: WriteOnce,
@@ -46,6 +47,7 @@ operation! {
 fn body_rules() -> Value {
     let key = json!({"anyOf": [
         {"properties": {"key": {"type": ["string", "null"]}}},
+        fields_absent(&["key_format"]),
         field_among("key_format", &[&["json", "binary"], SCHEMA_FORMATS].concat()),
     ]});
     let formats = FORMAT_RULES.map(|(name, format, allowed)| {
@@ -63,12 +65,14 @@ fn body_rules() -> Value {
 struct ProduceOneRequest {
     topic: ApiTopicName,
     /// The value, in the format `value_format`. By default any JSON, stored exactly as it was sent.
-    /// `null` is a Kafka null, which needs a key.
+    /// Without `tombstone`, `null` is a Kafka null, and needs a key.
     #[allow(dead_code, reason = "only its presence is checked")]
     value: Value,
-    /// How the key is written, by default as `{default}`.
-    #[schema(default = "string")]
-    key_format: ProduceFormat,
+    /// Whether the value is a Kafka null. With `false`, the value `null` is stored in `value_format`.
+    #[allow(dead_code, reason = "it is read from the body")]
+    tombstone: Option<bool>,
+    /// How the key is written. By default, a JSON string is stored as its text, and other JSON as it is.
+    key_format: Option<ProduceFormat>,
     /// How the value is written, by default as `{default}`.
     #[schema(default = "json")]
     value_format: ProduceFormat,
@@ -78,7 +82,7 @@ struct ProduceOneRequest {
     /// Only if `value_format` has schemas: the schema of the value, as a subject, whose latest version
     /// is used, or as an id; by default the subject `<topic>-value`.
     value_schema: Option<SchemaName>,
-    /// The key, in the format `key_format`. By default plain text.
+    /// The key, in the format `key_format`.
     #[schema(required = false)]
     key: Value,
     /// Only if `key_format` is `protobuf`: the full name of the message type, by default the first
@@ -97,6 +101,11 @@ struct ProduceOneRequest {
     #[schema(value_type = Option<NewHeaders>)]
     #[allow(dead_code, reason = "it is read from the body")]
     headers: Option<Value>,
+    /// The `all_headers` of a message that was read. Each name keeps all its values, unless `headers`
+    /// changes it or leaves it out.
+    #[schema(value_type = Option<Vec<NewHeader>>)]
+    #[allow(dead_code, reason = "it is read from the body")]
+    all_headers: Option<Value>,
     /// The names of the headers whose values are base64.
     #[schema(value_type = Option<Vec<String>>)]
     #[allow(dead_code, reason = "it is read from the body")]
@@ -193,8 +202,8 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
         errors: &mut errors,
         key: None,
         value: None,
-        headers: None,
-        binary_headers: None,
+        tombstone: None,
+        headers: SentHeaders::default(),
         scalars: Map::new(),
         unexpected_type: None,
     };
@@ -205,8 +214,8 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     let ProduceOneParser {
         key,
         value,
+        tombstone,
         headers,
-        binary_headers,
         scalars,
         unexpected_type,
         ..
@@ -220,11 +229,19 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     require_schema_format(&mut fields);
     if fields
         .get("key_format")
-        .is_none_or(|ProduceFormat(format)| format == Format::String)
+        .is_some_and(|ProduceFormat(format)| format == Format::String)
     {
         fields.get::<String>("key");
     }
-    let mut headers = parse_headers(headers, binary_headers, |path, message| {
+    let slice = |text: &RawValue| body.slice_ref(text.get().as_bytes());
+    let mut record = ProducerRecord {
+        value: value.filter(|text| text.get() != "null").map(slice),
+        ..ProducerRecord::default()
+    };
+    if let Err(message) = apply_tombstone(&mut record, tombstone) {
+        fields.add_error("tombstone", message);
+    }
+    let mut headers = headers.parse(|path, message| {
         fields.add_error(path, message);
     });
     if headers.len() > ProduceRequest::MAX_HEADERS {
@@ -235,10 +252,9 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     if let Some(delay) = message.delay_ms {
         add_delay_header(&mut headers, ClusterClock.latest(), delay.millis());
     }
-    let slice = |text: &RawValue| body.slice_ref(text.get().as_bytes());
     Ok(ProduceRequest {
         topic: message.topic.0,
-        key_format: message.key_format.0,
+        key_format: message.key_format.map(|format| format.0),
         value_format: message.value_format.0,
         key_schema: choose_schema(message.key_schema, message.key_message_type),
         value_schema: choose_schema(message.value_schema, message.value_message_type),
@@ -246,11 +262,10 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
         is_async: false,
         records: vec![ProducerRecord {
             key: key.filter(|_| !message.key.is_null()).map(slice),
-            value: value.filter(|text| text.get() != "null").map(slice),
             is_key_base64: message.key_encoding.is_some(),
             is_value_base64: message.value_encoding.is_some(),
             headers,
-            ..ProducerRecord::default()
+            ..record
         }],
     })
 }
@@ -260,8 +275,8 @@ struct ProduceOneParser<'f, 'b> {
     errors: &'f mut FieldErrors,
     key: Option<&'b RawValue>,
     value: Option<&'b RawValue>,
-    headers: Option<&'b RawValue>,
-    binary_headers: Option<&'b RawValue>,
+    tombstone: Option<&'b RawValue>,
+    headers: SentHeaders<'b>,
     /// All other fields. An array or an object is empty here.
     scalars: Map<String, Value>,
     unexpected_type: Option<&'static str>,
@@ -276,8 +291,10 @@ impl<'de> JsonVisitor<'de> for &mut ProduceOneParser<'_, 'de> {
                     // Here, `null` is a value.
                     self.scalars.insert(name, true.into());
                 }
-                "headers" => self.headers = map.next_value()?,
-                "binary_headers" => self.binary_headers = map.next_value()?,
+                "tombstone" => self.tombstone = map.next_value()?,
+                "headers" => self.headers.headers = map.next_value()?,
+                "all_headers" => self.headers.all_headers = map.next_value()?,
+                "binary_headers" => self.headers.binary_headers = map.next_value()?,
                 known if SCALARS.contains(&known) => {
                     let text: &RawValue = map.next_value()?;
                     // The position in this error would be relative to the value, so it is left out.
@@ -290,7 +307,7 @@ impl<'de> JsonVisitor<'de> for &mut ProduceOneParser<'_, 'de> {
                 }
                 _ => {
                     map.next_value::<IgnoredAny>()?;
-                    let message = "is not a field of this request, which has topic, value, key, key_format, value_format, key_schema, value_schema, key_message_type, value_message_type, key_encoding, value_encoding, delay_ms, headers, binary_headers";
+                    let message = "is not a field of this request, which has topic, value, tombstone, key, key_format, value_format, key_schema, value_schema, key_message_type, value_message_type, key_encoding, value_encoding, delay_ms, headers, all_headers, binary_headers";
                     self.errors.add(name, message);
                 }
             }
@@ -335,7 +352,7 @@ mod tests {
             Some(&br#"{ "b":1.10,"a":[] }"#[..])
         );
         assert_eq!(record.key.as_deref(), Some(&br#""a\"b""#[..]));
-        assert_eq!(production.key_format, Format::String);
+        assert_eq!(production.key_format, None);
         assert_eq!(production.value_format, Format::Json);
     }
 
@@ -363,7 +380,7 @@ mod tests {
             "key_format":"avro","key_schema":"7"}"#;
         let production = read(body).unwrap();
         let formats = (production.key_format, production.value_format);
-        assert_eq!(formats, (Format::Avro, Format::String));
+        assert_eq!(formats, (Some(Format::Avro), Format::String));
         assert_eq!(production.key_schema.schema, Some("7".parse().unwrap()));
         let record = &production.records[0];
         assert_eq!(record.key.as_deref(), Some(&br#"{"a":1}"#[..]));
@@ -381,7 +398,8 @@ mod tests {
     #[test]
     fn all_errors_are_reported_at_once() {
         assert_eq!(error_fields("{}"), ["topic", "value"]);
-        let body = json!({"topic": "a b", "key": 7, "partition": 0}).to_string();
+        let body = json!({"topic": "a b", "key": 7, "key_format": "string", "partition": 0});
+        let body = body.to_string();
         assert_eq!(error_fields(&body), ["partition", "topic", "value", "key"]);
         assert_eq!(error_fields("[1]"), ["body"]);
         assert_eq!(error_fields("null"), ["body"]);

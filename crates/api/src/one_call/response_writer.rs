@@ -92,7 +92,7 @@ impl TailWriter for MessagesWriter {
 fn write_message(out: &mut Vec<u8>, record: &RecordRef<'_>, payloads: PayloadWriter<'_>) {
     out.push(b'{');
     write_position(out, record);
-    payloads.write(out, record);
+    payloads.write_with_tombstone(out, record);
     if !record.headers.is_empty() {
         write_headers_object(out, record.headers);
     }

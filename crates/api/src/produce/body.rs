@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use sluice_cluster::ClusterClock;
 use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
-    AnyJson, JsonVisitor, NULL, parse_headers, parse_scalar, unreadable_body,
+    AnyJson, JsonVisitor, NULL, SentHeaders, parse_scalar, unreadable_body,
 };
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
@@ -277,8 +277,8 @@ impl RecordParser<'_, '_> {
 
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let mut headers = None;
-        let mut binary_headers = None;
+        let mut sent_headers = SentHeaders::default();
+        let mut tombstone = None;
         let mut delay = None;
         let has_topics = self.body_parser.shape.has_topics;
         let mut topic = None;
@@ -302,8 +302,10 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     let most = *Delay::RANGE.end();
                     delay = self.parse_integer(".delay_ms", map.next_value()?, 0, most);
                 }
-                "headers" => headers = map.next_value()?,
-                "binary_headers" => binary_headers = map.next_value()?,
+                "tombstone" => tombstone = map.next_value::<Option<&RawValue>>()?,
+                "headers" => sent_headers.headers = map.next_value()?,
+                "all_headers" => sent_headers.all_headers = map.next_value()?,
+                "binary_headers" => sent_headers.binary_headers = map.next_value()?,
                 "key_encoding" => {
                     self.record.is_key_base64 =
                         self.parse_encoding(".key_encoding", map.next_value()?);
@@ -316,13 +318,16 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     map.next_value::<IgnoredAny>()?;
                     let topic = if has_topics { "topic, " } else { "" };
                     let message = format!(
-                        "is not a field of a record, which has {topic}key, value, partition, timestamp, delay_ms, headers, binary_headers, key_encoding, value_encoding"
+                        "is not a field of a record, which has {topic}key, value, tombstone, partition, timestamp, delay_ms, headers, all_headers, binary_headers, key_encoding, value_encoding"
                     );
                     self.add_error(&format!(".{name}"), message);
                 }
             }
         }
-        let mut headers = parse_headers(headers, binary_headers, |path, message| {
+        if let Err(message) = apply_tombstone(&mut self.record, tombstone) {
+            self.add_error(".tombstone", message);
+        }
+        let mut headers = sent_headers.parse(|path, message| {
             self.add_error(&format!(".{path}"), message);
         });
         if let Some(delay) = delay {
@@ -343,6 +348,27 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_unexpected(self, json_type: &'static str) {
         self.add_error("", format!("must be an object, not {json_type}"));
     }
+}
+
+/// Applies the member `tombstone` to a record that has its value already.
+///
+/// # Errors
+/// What is wrong with `tombstone`.
+pub(crate) fn apply_tombstone(
+    record: &mut ProducerRecord,
+    tombstone: Option<&RawValue>,
+) -> Result<(), &'static str> {
+    match tombstone.map(RawValue::get) {
+        Some("true") if record.value.is_some() => {
+            return Err("can be true only if the value is null");
+        }
+        None => {}
+        // Otherwise a record without key and value is taken for a mistake.
+        Some("true") => record.may_be_empty = true,
+        Some("false") => _ = record.value.get_or_insert(Bytes::from_static(b"null")),
+        Some(_) => return Err("must be true or false"),
+    }
+    Ok(())
 }
 
 /// The name of a member. It is copied only if it has an escape.

@@ -10,7 +10,7 @@
 //! new_schema.rs  registers the schemas that a request brings
 //! ```
 
-mod body;
+pub(crate) mod body;
 mod new_schema;
 mod records;
 pub(crate) mod schema_choice;

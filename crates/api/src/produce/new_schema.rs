@@ -50,7 +50,12 @@ impl NewSchemas {
         let mut errors = FieldErrors::default();
         let parts = [
             ("key", key, request.key_format, &request.key_schema),
-            ("value", value, request.value_format, &request.value_schema),
+            (
+                "value",
+                value,
+                Some(request.value_format),
+                &request.value_schema,
+            ),
         ];
         let schemas = parts.map(|(part, schema, format, choice)| {
             let schema = schema?;
@@ -59,7 +64,7 @@ impl NewSchemas {
                 Some(SchemaRef::Latest(subject)) => Some(subject.clone()),
                 Some(SchemaRef::Id(_)) => None,
             };
-            if subject.is_none() || !needs_schema(format) {
+            if subject.is_none() || !format.is_some_and(needs_schema) {
                 let message =
                     format!("needs a {part}_format with schemas, and no id as {part}_schema");
                 errors.add(format!("register_{part}_schema"), message);
@@ -82,10 +87,10 @@ impl NewSchemas {
     ) -> Result<(), Problem> {
         let parts = [
             (records.key_format, &mut records.key_schema),
-            (records.value_format, &mut records.value_schema),
+            (Some(records.value_format), &mut records.value_schema),
         ];
         for (new, (format, choice)) in self.0.into_iter().zip(parts) {
-            let Some((subject, schema)) = new else {
+            let Some(((subject, schema), format)) = new.zip(format) else {
                 continue;
             };
             let registry = request.schemas();

@@ -102,7 +102,7 @@ impl Input for Produce {
         let default_compression = request.state().config.defaults.compression;
         let records = ProduceRequest {
             topic,
-            key_format: query.key_format.0,
+            key_format: query.key_format.map(|format| format.0),
             value_format: query.value_format.0,
             key_schema: choose_schema(query.key_schema, query.key_message_type),
             value_schema: choose_schema(query.value_schema, query.value_message_type),

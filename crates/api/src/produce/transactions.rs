@@ -4,6 +4,7 @@ use sluice_actors::{ResumeFrom, SessionError, WriteAndCommit};
 use sluice_cluster::ownership::SessionLeft;
 use sluice_http::error::produced_record;
 use sluice_http::openapi::fields_absent;
+use sluice_http::routing::NodePart;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
 use sluice_wire::transactions::{
     ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
@@ -151,10 +152,30 @@ async fn write(request: &mut RequestContext) -> Result<Reply, Problem> {
         .map(|sequence| sequence.get().unsigned_abs());
     let to = WriterNode::of(writer.as_ref());
     let writer = writer.zip(sequence);
-    Ok(request
-        .call_owner(to, Write { records, writer })
-        .await?
-        .into())
+    let write = Write { records, writer };
+    call_with_records(request, to, write, |write| &mut write.records).await
+}
+
+/// Has the owner run a call with records. If it runs version 0.1.0 and refuses the call, which
+/// changes nothing, the call is sent again in the form that it knows.
+async fn call_with_records<C>(
+    request: &mut RequestContext,
+    to: C::To,
+    arguments: C,
+    records_of: fn(&mut C) -> &mut TransactionRecords,
+) -> Result<Reply, Problem>
+where
+    C: OwnerCall<Output = Payload, To: Recipient<Node: NodePart>>,
+{
+    let mut addressed = request.admit_call(to, arguments).await?;
+    loop {
+        match request.send_admitted(&addressed).await {
+            Err(problem)
+                if problem.code == Code::RouteNotFound
+                    && records_of(&mut addressed.arguments).name_key_format() => {}
+            result => return Ok(result?.into()),
+        }
+    }
 }
 
 impl OwnerCall for Write {
@@ -227,7 +248,7 @@ async fn write_and_commit(request: &mut RequestContext) -> Result<Reply, Problem
     let (records, CursorField { cursor }) =
         TransactionRecords::parse(request, shape, |_| {}).await?;
     let write = WriteAndCommitInput { cursor, records };
-    Ok(request.call_owner(to, write).await?.into())
+    call_with_records(request, to, write, |write| &mut write.records).await
 }
 
 impl OwnerCall for WriteAndCommitInput {

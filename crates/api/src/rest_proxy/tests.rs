@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use sluice_runtime::Budget;
 
 use super::produce::reserve_for_many;
 use super::records::Splitter;
-use super::writing::compact;
 use super::{V2, V3};
 
 #[test]
@@ -27,23 +25,6 @@ fn the_reference_lists_every_route() {
         .filter(|route| !route.path.contains(":.*"));
     let routes = routes.map(|route| format!("{} {}", route.method, route.path));
     assert_eq!(listed, routes.collect());
-}
-
-#[test]
-fn a_json_key_is_written_as_the_other_servers_write_it() {
-    for (sent, stored) in [
-        (r#""m\u00fcller""#, r#""müller""#),
-        (
-            "{ \"b\" : [1.0, 2],\n\"a\": \"x y\" }",
-            r#"{"b":[1.0,2],"a":"x y"}"#,
-        ),
-        (r#"["a\/\"", "\\", "\n"]"#, r#"["a/\"","\\","\n"]"#),
-        (r#""\ud800""#, r#""\ud800""#),
-    ] {
-        let mut key = Bytes::from(sent);
-        compact(&mut key);
-        assert_eq!(key, stored);
-    }
 }
 
 #[test]

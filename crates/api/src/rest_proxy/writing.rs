@@ -2,6 +2,8 @@
 //!
 //! The records of a request are converted before any is sent, so that a wrong one can refuse all.
 
+mod json_key;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use bytes::Bytes;
@@ -157,7 +159,7 @@ pub(super) async fn convert(
     let deadline = request.times().work_deadline;
     let pair = Serializer::pair(
         topic,
-        (key.format, &key_schema),
+        (Some(key.format), &key_schema),
         (value.format, &value_schema),
         registry.as_ref(),
         deadline,
@@ -165,20 +167,31 @@ pub(super) async fn convert(
     let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
     let has_json_keys = matches!(key.format, Format::Json | Format::JsonSchema);
     let mut sent = std::mem::take(records);
-    let key_bytes = sent.iter().flat_map(|it| &it.key).map(Bytes::len).sum();
-    let preparing = work::by_size(request.caller().sharing_principal(), key_bytes, move || {
-        sent.iter_mut().for_each(|it| prepare(it, has_json_keys));
-        sent
-    });
+    let server = request.state().config.rest_proxy.replaces;
+    let sent_bytes = key_bytes(&sent);
+    let preparing = work::by_size(
+        request.caller().sharing_principal(),
+        sent_bytes,
+        move || {
+            sent.iter_mut()
+                .for_each(|it| prepare(it, has_json_keys, server));
+            sent
+        },
+    );
     *records = preparing.await.map_err(Error::from)?;
-    let dialect = json_dialect(request.state().config.rest_proxy.replaces);
+    converter.count_added(key_bytes(records).saturating_sub(sent_bytes) as u64)?;
+    let dialect = json_dialect(server);
     let serializers = serializers.map(|serializer| serializer.with_dialect(dialect));
     Ok(converter.convert(serializers, records).await?)
 }
 
-fn prepare(record: &mut ProducerRecord, has_json_keys: bool) {
+fn key_bytes(records: &[ProducerRecord]) -> usize {
+    records.iter().flat_map(|it| &it.key).map(Bytes::len).sum()
+}
+
+fn prepare(record: &mut ProducerRecord, has_json_keys: bool, server: RestServer) {
     if let Some(key) = record.key.as_mut().filter(|_| has_json_keys) {
-        compact(key);
+        *key = json_key::rewrite(key, server);
     }
     record.may_be_empty = true;
 }
@@ -186,37 +199,6 @@ fn prepare(record: &mut ProducerRecord, has_json_keys: bool) {
 /// Returns the number of bytes of key and value.
 pub(super) fn payload_bytes(record: &ProducerRecord) -> usize {
     record.key.iter().chain(&record.value).map(Bytes::len).sum()
-}
-
-/// Writes a valid JSON text as the other servers do before they hash it: without spaces, and with
-/// only the escapes that are needed. Members keep their order.
-pub(super) fn compact(json: &mut Bytes) {
-    if !json
-        .iter()
-        .any(|byte| byte.is_ascii_whitespace() || *byte == b'\\')
-    {
-        return;
-    }
-    let mut out = Vec::with_capacity(json.len());
-    let mut rest = &json[..];
-    while let Some(&byte) = rest.first() {
-        let mut length = 1;
-        if byte == b'"' {
-            while let Some(next) = rest.get(length).filter(|next| **next != b'"') {
-                length += if *next == b'\\' { 2 } else { 1 };
-            }
-            length = rest.len().min(length + 1);
-            // A lone surrogate stays as it is.
-            match serde_json::from_slice::<String>(&rest[..length]) {
-                Ok(text) => out.extend(serde_json::Value::String(text).to_string().bytes()),
-                Err(_) => out.extend(&rest[..length]),
-            }
-        } else if !byte.is_ascii_whitespace() {
-            out.push(byte);
-        }
-        rest = &rest[length..];
-    }
-    *json = out.into();
 }
 
 /// Sends converted records, and waits for their outcomes. The other servers do not limit the number
@@ -248,7 +230,7 @@ pub(super) async fn send(
     let part_of = |records| ProduceRequest {
         topic: topic.clone(),
         // With this format, bytes are written unchanged.
-        key_format: Format::Json,
+        key_format: Some(Format::Json),
         value_format: Format::Json,
         key_schema: SchemaChoice::default(),
         value_schema: SchemaChoice::default(),

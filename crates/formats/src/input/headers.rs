@@ -1,6 +1,6 @@
 //! Reads the headers of a record from the JSON of a client.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use base64::Engine;
@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use sluice_types::RecordHeaders;
 
 use super::{BASE64, json_type_name, parse_string};
+use crate::json::is_readable_name;
 
 /// The maximum number of errors that are reported for the headers of one record.
 const MAX_HEADER_ERRORS: usize = 16;
@@ -31,16 +32,19 @@ pub struct HeadersError {
     pub message: String,
 }
 
-/// Reads the members `headers` and `binary_headers` of a record, which must be valid JSON.
+/// Reads the members `headers`, `binary_headers` and `all_headers` of a record, which must be valid
+/// JSON.
 ///
 /// `headers` is `[{"key", "value"}]` or `{"key": "value"}`. Values are strings or null. A value is
 /// base64 if its entry has `"value_encoding": "base64"`, or if `binary_headers` lists its name.
+/// `all_headers` is the list that a read has returned beside the object.
 ///
 /// # Errors
-/// All errors, but not more than 16.
+/// All errors of one member, but not more than 16.
 pub fn read_headers(
-    text: &[u8],
+    headers: Option<&[u8]>,
     binary_headers: Option<&[u8]>,
+    all_headers: Option<&[u8]>,
 ) -> Result<RecordHeaders, Vec<HeadersError>> {
     let binary_names = binary_headers.map(serde_json::from_slice).transpose();
     let Ok(binary_names) = binary_names else {
@@ -49,9 +53,23 @@ pub fn read_headers(
             message: "must be a list of names".to_owned(),
         }]);
     };
+    let headers = headers.map(|it| read_member("headers", it, binary_names.unwrap_or_default()));
+    let all = all_headers.map(|it| read_member("all_headers", it, HashSet::new()));
+    Ok(match (headers.transpose()?, all.transpose()?) {
+        (Some(headers), Some(all)) => restore_omitted(&headers, &all),
+        (headers, all) => headers.or(all).unwrap_or_default(),
+    })
+}
+
+fn read_member(
+    member: &'static str,
+    text: &[u8],
+    binary_names: HashSet<String>,
+) -> Result<RecordHeaders, Vec<HeadersError>> {
     let mut reader = HeadersVisitor {
+        member,
         headers: RecordHeaders::default(),
-        binary_names: binary_names.unwrap_or_default(),
+        binary_names,
         errors: Vec::new(),
     };
     let mut json = serde_json::Deserializer::from_slice(text);
@@ -68,7 +86,23 @@ pub fn read_headers(
     }
 }
 
+/// Returns `all` without the names that the client has changed or removed in `headers`, followed by
+/// those that it has changed or added.
+fn restore_omitted(headers: &RecordHeaders, all: &RecordHeaders) -> RecordHeaders {
+    let last_sent: HashMap<_, _> = headers.iter().map(|it| (it.name, it.value)).collect();
+    let last_read: HashMap<_, _> = all.iter().map(|it| (it.name, it.value)).collect();
+    let is_unchanged = |name: &[u8]| match last_sent.get(name) {
+        Some(sent) => last_read.get(name) == Some(sent),
+        // No object has had such a name, so the client has not removed it.
+        None => !is_readable_name(&String::from_utf8_lossy(name)),
+    };
+    let kept = all.iter().filter(|header| is_unchanged(header.name));
+    let added = headers.iter().filter(|header| !is_unchanged(header.name));
+    kept.chain(added).map(|it| (it.name, it.value)).collect()
+}
+
 struct HeadersVisitor {
+    member: &'static str,
     headers: RecordHeaders,
     binary_names: HashSet<String>,
     errors: Vec<HeadersError>,
@@ -77,7 +111,7 @@ struct HeadersVisitor {
 impl HeadersVisitor {
     fn add_error(&mut self, path: String, message: impl Into<String>) {
         if self.errors.len() < MAX_HEADER_ERRORS {
-            let path = format!("headers{path}");
+            let path = format!("{}{path}", self.member);
             let message = message.into();
             self.errors.push(HeadersError { path, message });
         }
@@ -209,7 +243,7 @@ mod tests {
 
     fn read(text: &str) -> Result<ParsedHeaders, Vec<HeadersError>> {
         let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let headers = read_headers(text.as_bytes(), None)?;
+        let headers = read_headers(Some(text.as_bytes()), None, None)?;
         let headers = headers.iter();
         Ok(headers
             .map(|it| (text_of(it.name), it.value.map(text_of)))
@@ -230,6 +264,30 @@ mod tests {
         let object = r#"{"b":"é","a":null}"#;
         assert_eq!(read(object), Ok(expected[..2].to_vec()));
         assert_eq!(read("[]"), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_name_keeps_all_its_values_unless_the_client_changes_it() {
+        let all = br#"[{"key":"a","value":"1"},{"key":"b","value":"2"},{"key":"a","value":"3"}]"#;
+        for (headers, expected) in [
+            (None, "a=1 b=2 a=3"),
+            (Some(r#"{"b":"2","a":"3"}"#), "a=1 b=2 a=3"),
+            (Some(r#"{"c":"4","a":"3"}"#), "a=1 a=3 c=4"),
+            (Some(r#"{"a":"1","b":"2"}"#), "b=2 a=1"),
+            (Some("{}"), ""),
+        ] {
+            let read = read_headers(headers.map(str::as_bytes), None, Some(all)).unwrap();
+            let pairs = read
+                .iter()
+                .map(|it| [it.name, it.value.unwrap()].join(&b'='));
+            assert_eq!(
+                Vec::from_iter(pairs).join(&b' '),
+                expected.as_bytes(),
+                "{headers:?}"
+            );
+        }
+        let errors = read_headers(None, None, Some(b"[7]")).unwrap_err();
+        assert_eq!(errors[0].path, "all_headers[0]");
     }
 
     #[test]

@@ -83,6 +83,8 @@ pub struct Serializer {
 enum SerializerKind {
     Json,
     String,
+    /// The default for keys: a JSON string is its text, and other JSON stays as it is.
+    TextOrJson,
     Binary,
     Schema(SchemaSerializer),
     /// The request is not refused as a whole, because a null key or value needs no schema.
@@ -99,28 +101,34 @@ struct SchemaSerializer {
 }
 
 impl Serializer {
-    /// Creates the serializers for the keys and for the values of a topic.
+    /// Creates the serializers for the keys and for the values of a topic. Without a format,
+    /// a key that is a JSON string is stored as its text, as native producers store it.
     ///
     /// # Errors
     /// [`Error::SchemaRegistryNotConfigured`], [`Error::SchemaRegistryUnavailable`].
     pub async fn pair(
         topic: &TopicName,
-        key: (Format, &SchemaChoice),
+        key: (Option<Format>, &SchemaChoice),
         value: (Format, &SchemaChoice),
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<(Self, Self), Error> {
         let new = |part, chosen| Self::new(part, topic, chosen, registry, deadline);
+        let value = (Some(value.0), value.1);
         futures::future::try_join(new(Part::KEY, key), new(Part::VALUE, value)).await
     }
 
     async fn new(
         part: Part,
         topic: &TopicName,
-        (format, choice): (Format, &SchemaChoice),
+        (format, choice): (Option<Format>, &SchemaChoice),
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<Self, Error> {
+        let Some(format) = format else {
+            let kind = SerializerKind::TextOrJson;
+            return Ok(Self { part, kind });
+        };
         if SchemaType::of(format).is_none() {
             return Self::without_schema(part, format);
         }
@@ -130,7 +138,7 @@ impl Serializer {
         let found = match registry.find(&schema, deadline).await {
             Ok(registered) => {
                 let message_type = choice.message_type.as_deref();
-                let found = registered.schema_for(format);
+                let found = registered.schema_for_writing(format);
                 let codec = found.and_then(|it| it.find_type(message_type).map(drop));
                 codec.map(|()| registered).map_err(Some)
             }
@@ -140,6 +148,7 @@ impl Serializer {
             }
             Err(SchemaError::Unusable(reason)) => Err(Some(reason)),
             Err(SchemaError::NotFound) => Err(None),
+            Err(error @ SchemaError::Forbidden) => Err(Some(error.to_string())),
         };
         let kind = match found {
             Ok(registered) => SerializerKind::Schema(SchemaSerializer {
@@ -173,9 +182,13 @@ impl Serializer {
         self
     }
 
-    /// Returns whether texts stay unchanged, unless they are base64.
-    pub fn is_json(&self) -> bool {
-        matches!(self.kind, SerializerKind::Json)
+    /// Returns whether this text stays unchanged, unless it is base64.
+    pub fn keeps(&self, text: &[u8]) -> bool {
+        match self.kind {
+            SerializerKind::TextOrJson => !text.starts_with(b"\""),
+            SerializerKind::Json => true,
+            _ => false,
+        }
     }
 
     /// Returns whether a text that is not base64 must be converted with
@@ -278,7 +291,8 @@ impl Serializer {
         match &self.kind {
             _ if is_base64 => binary(),
             SerializerKind::Json => Ok(Cow::Borrowed(text)),
-            SerializerKind::String => Ok(match string("string")? {
+            SerializerKind::TextOrJson if self.keeps(text) => Ok(Cow::Borrowed(text)),
+            SerializerKind::String | SerializerKind::TextOrJson => Ok(match string("string")? {
                 Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
                 Cow::Owned(text) => Cow::Owned(text.into_bytes()),
             }),

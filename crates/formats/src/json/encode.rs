@@ -59,16 +59,34 @@ impl PayloadWriter<'_> {
     /// Appends `,"key":…,"value":…`. Bytes that do not have the format are written as base64 and
     /// marked with the reason, and so is JSON that common parsers refuse.
     pub fn write(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
+        self.write_key_and_value(out, record);
+    }
+
+    /// Like [`write`](Self::write), and adds `tombstone` if the value is `null`. `false` is written
+    /// too, so that a client can tell it from the record of an older node, which has neither.
+    pub fn write_with_tombstone(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
+        if self.write_key_and_value(out, record) {
+            out.extend_from_slice(match record.value {
+                None => b",\"tombstone\":true",
+                Some(_) => b",\"tombstone\":false",
+            });
+        }
+    }
+
+    /// Returns whether the value is written as `null`.
+    fn write_key_and_value(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) -> bool {
         let key = Some(self.format.key);
         let value = self.format.value;
         work::temporary(|| {
-            if work::allocate(record.size() as usize).is_ok() {
-                self.write_member(out, Part::KEY, record.key, record.headers, key);
-                self.write_member(out, Part::VALUE, record.value, record.headers, value);
+            if work::allocate(record.size() as usize).is_err() {
+                return false;
             }
-        });
+            self.write_member(out, Part::KEY, record.key, record.headers, key);
+            self.write_member(out, Part::VALUE, record.value, record.headers, value)
+        })
     }
 
+    /// Returns whether the member is `null`.
     fn write_member(
         &self,
         out: &mut Vec<u8>,
@@ -76,14 +94,17 @@ impl PayloadWriter<'_> {
         bytes: Option<&[u8]>,
         headers: &RecordHeaders,
         format: Option<Format>,
-    ) {
+    ) -> bool {
         let begin_member = |out: &mut Vec<u8>, suffix: &[u8]| {
             out.extend_from_slice(b",\"");
             out.extend_from_slice(part.name.as_bytes());
             out.extend_from_slice(suffix);
         };
         begin_member(out, b"\":");
-        match self.write_part(out, part, bytes, headers, format) {
+        let start = out.len();
+        let written = self.write_part(out, part, bytes, headers, format);
+        let is_null = out[start..] == *b"null";
+        match written {
             Ok(Some(schema)) if format == Some(Format::Auto) => {
                 begin_member(out, b"_schema\":");
                 schema.write(out);
@@ -96,6 +117,7 @@ impl PayloadWriter<'_> {
                 write_string(out, &shorten(format!("the {} {reason}", part.name)));
             }
         }
+        is_null
     }
 
     /// Appends a key or value as JSON, or nothing if it does not have the format. Without a format,
@@ -154,7 +176,7 @@ pub(super) fn write_members(
     write_position(out, record);
     out.extend_from_slice(b",\"timestamp\":");
     write_integer(out, record.timestamp);
-    payloads.write(out, record);
+    payloads.write_with_tombstone(out, record);
     match headers {
         HeadersFormat::Object => write_headers_object(out, record.headers),
         HeadersFormat::List => write_headers_list(out, record.headers),
@@ -261,6 +283,31 @@ mod tests {
         let expected = json!({"topic":"t","partition":2,"offset":7,"timestamp":-1,
             "key":null,"value":"a\"b\n","headers":{}});
         assert_eq!(got, expected);
+    }
+
+    #[test]
+    fn a_null_value_says_whether_it_is_a_tombstone() {
+        for (value, format, expected) in [
+            (None, Format::Json, Some(true)),
+            (None, Format::Binary, Some(true)),
+            (Some(&b" null"[..]), Format::Json, Some(false)),
+            (Some(b"null"), Format::Auto, Some(false)),
+            (Some(b"null"), Format::String, None),
+            (Some(b""), Format::Json, None),
+        ] {
+            let got = encode(
+                None,
+                value,
+                RecordHeaders::empty(),
+                format,
+                HeadersFormat::Object,
+            );
+            assert_eq!(
+                got.get("tombstone"),
+                expected.map(Value::from).as_ref(),
+                "{got}"
+            );
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl PayloadWriter<'_> {
 }
 
 /// Returns a key without a schema id as filters see it. A JSON string stands for its content,
-/// because keys are written as JSON by default.
+/// so that a key matches whether it was written as text or as JSON.
 pub fn filtered_key(key: &[u8]) -> Cow<'_, [u8]> {
     let text = key
         .starts_with(b"\"")

@@ -11,7 +11,7 @@ use super::escape::{write_string, write_string_if_utf8};
 use super::readable::is_readable_name;
 
 /// Writes the headers of a record as a JSON object: `,"headers":{…}`. If several headers have the
-/// same name, only the last one is written.
+/// same name, the object has the last one. If it lacks any header, `all_headers` follows.
 pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     if !reserve(headers) {
         return;
@@ -20,9 +20,11 @@ pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     let mut binary_names = Vec::new();
     let mut is_first = true;
     let mut omitted = 0;
+    let mut has_repeated = false;
     let is_overridden = overridden(headers);
     for (index, header) in headers.iter().enumerate() {
         if is_overridden(index, header.name) {
+            has_repeated = true;
             continue;
         }
         let name = String::from_utf8_lossy(header.name);
@@ -55,6 +57,9 @@ pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
         out.extend_from_slice(b",\"omitted_headers\":");
         write_integer(out, omitted);
     }
+    if has_repeated || omitted > 0 {
+        write_list(out, b",\"all_headers\":[", headers);
+    }
 }
 
 /// Reports the work for the headers. Returns `false` if it must stop.
@@ -80,10 +85,14 @@ fn overridden(headers: &RecordHeaders) -> impl Fn(usize, &[u8]) -> bool {
 
 /// Writes all headers of a record as a JSON array, in their order: `,"headers":[…]`.
 pub(super) fn write_headers_list(out: &mut Vec<u8>, headers: &RecordHeaders) {
+    write_list(out, b",\"headers\":[", headers);
+}
+
+fn write_list(out: &mut Vec<u8>, start: &[u8], headers: &RecordHeaders) {
     if !reserve(headers) {
         return;
     }
-    out.extend_from_slice(b",\"headers\":[");
+    out.extend_from_slice(start);
     for (index, header) in headers.iter().enumerate() {
         if index > 0 {
             out.push(b',');
@@ -151,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_repeated_headers_wins_in_an_object() {
+    fn an_object_has_the_last_of_repeated_headers_and_then_also_the_list() {
         let headers: [(&[u8], Option<&[u8]>); 4] = [
             (b"a", Some(b"1")),
             (b"b", None),
@@ -161,6 +170,10 @@ mod tests {
         let got = written(&headers, write_headers_object);
         assert_eq!(got["headers"], json!({"a":"2","b":null,"c":"/w=="}));
         assert_eq!(got["binary_headers"], json!(["c"]));
+        let list = written(&headers, write_headers_list);
+        assert_eq!(got["all_headers"], list["headers"]);
+        let distinct = written(&headers[1..], write_headers_object);
+        assert_eq!(distinct.get("all_headers"), None);
     }
 
     #[test]
@@ -199,6 +212,7 @@ mod tests {
             (&got["headers"], &got["omitted_headers"]),
             (&json!({"a":"1"}), &json!(2))
         );
+        assert_eq!(got["all_headers"].as_array().unwrap().len(), 3);
         let got = written(&headers, write_headers_list);
         assert_eq!(got["headers"].as_array().unwrap().len(), 3);
         assert!(got.get("omitted_headers").is_none());

@@ -1,6 +1,6 @@
 //! Sends HTTP requests to the schema registry.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -40,6 +40,8 @@ pub(super) struct SchemaRegistryClient {
     endpoints: Vec<SchemaRegistryEndpoint>,
     /// The index of the address that answered last.
     current: AtomicUsize,
+    /// The id whose schema the registry has returned last, or 0.
+    readable_id: AtomicU64,
     timeout: Duration,
     metrics: SchemaRegistryMetrics,
 }
@@ -58,6 +60,8 @@ struct SchemaRegistryEndpoint {
 #[derive(Clone, Copy)]
 enum Call<'a> {
     Get(&'a str),
+    /// For the schema with this id.
+    GetSchema(u64),
     /// For a path that only some registries have.
     GetIfSupported(&'a str),
     /// In Apicurio's own API.
@@ -90,30 +94,37 @@ impl SchemaRegistryClient {
             endpoints: endpoints
                 .map_err(|error| Error::Internal(format!("schema registry: {error}")))?,
             current: AtomicUsize::new(0),
+            readable_id: AtomicU64::new(0),
             timeout: config.timeout,
             metrics,
         })
     }
 
     pub(super) async fn get(&self, query: &SchemaQuery) -> Result<SchemaDocument, SchemaError> {
-        let path = match query {
-            SchemaQuery::Id(SchemaId::Number(id)) => format!("schemas/ids/{id}"),
+        match query {
+            SchemaQuery::Id(SchemaId::Number(id)) => {
+                let mut document = self.get_by_id((*id).into()).await?;
+                document.id = Some(*id);
+                Ok(document)
+            }
             SchemaQuery::Id(SchemaId::Global(id)) => {
-                format!("schemas/ids/{}", self.content_id(*id).await?)
+                self.get_by_id(self.content_id(*id).await?).await
             }
             SchemaQuery::Id(SchemaId::Guid(guid)) => {
                 let path = format!("schemas/guids/{guid}");
-                return self.send(Call::GetIfSupported(&path)).await;
+                self.send(Call::GetIfSupported(&path)).await
             }
             SchemaQuery::Version(subject, version) => {
                 let version = version.map_or("latest".to_owned(), |it| it.to_string());
-                format!("subjects/{}/versions/{version}", path_segment(subject))
+                let path = format!("subjects/{}/versions/{version}", path_segment(subject));
+                self.send(Call::Get(&path)).await
             }
-        };
-        let mut document: SchemaDocument = self.send(Call::Get(&path)).await?;
-        if let SchemaQuery::Id(SchemaId::Number(id)) = query {
-            document.id = Some(*id);
         }
+    }
+
+    async fn get_by_id(&self, id: u64) -> Result<SchemaDocument, SchemaError> {
+        let document = self.send(Call::GetSchema(id)).await?;
+        self.readable_id.store(id, Ordering::Relaxed);
         Ok(document)
     }
 
@@ -191,7 +202,14 @@ impl SchemaRegistryClient {
         for step in 0..self.endpoints.len() {
             let at = (first + step) % self.endpoints.len();
             let endpoint = &self.endpoints[at];
-            match endpoint.request(call).await {
+            let response = match endpoint.request(call).await {
+                Err(SchemaError::Forbidden) if !self.returns_other_schemas(endpoint).await => {
+                    let reason = "status 403, and it returns no other schema either";
+                    Err(SchemaError::Unavailable(reason.to_owned()))
+                }
+                response => response,
+            };
+            match response {
                 Err(SchemaError::Unavailable(reason)) => {
                     let reason = format!("{}: {reason}", endpoint.name);
                     self.count("failed");
@@ -209,6 +227,21 @@ impl SchemaRegistryClient {
             }
         }
         Err(SchemaError::Unavailable(failure))
+    }
+
+    /// Redpanda with ACLs responds 403 for an unknown id. So does a registry that has revoked our
+    /// access, and then records must wait instead of arriving as base64. Another id tells them apart.
+    async fn returns_other_schemas(&self, endpoint: &SchemaRegistryEndpoint) -> bool {
+        let known = self.readable_id.load(Ordering::Relaxed);
+        if known != 0 && endpoint.returns_schema(known).await {
+            return true;
+        }
+        // The node may have just started, or the known schema may be deleted.
+        let Some(found) = endpoint.find_any_id().await else {
+            return false;
+        };
+        self.readable_id.store(found, Ordering::Relaxed);
+        endpoint.returns_schema(found).await
     }
 
     fn count(&self, outcome: &str) {
@@ -245,10 +278,27 @@ impl SchemaRegistryEndpoint {
         })
     }
 
+    async fn returns_schema(&self, id: u64) -> bool {
+        let response = self.request::<SchemaDocument>(Call::GetSchema(id)).await;
+        response.is_ok()
+    }
+
+    /// Returns the id of the latest version of the first subject that the registry lists for us.
+    async fn find_any_id(&self) -> Option<u64> {
+        let subjects: Vec<String> = self.request(Call::Get("subjects")).await.ok()?;
+        let path = format!(
+            "subjects/{}/versions/latest",
+            path_segment(subjects.first()?)
+        );
+        let latest: SchemaDocument = self.request(Call::Get(&path)).await.ok()?;
+        latest.id.map(u64::from)
+    }
+
     async fn request<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T, SchemaError> {
         let url = &self.url;
         let request = match call {
             Call::Get(path) | Call::GetIfSupported(path) => self.http.get(format!("{url}/{path}")),
+            Call::GetSchema(id) => self.http.get(format!("{url}/schemas/ids/{id}")),
             Call::GetFromApicurio(path) => {
                 let (base, _) = url.split_once("/ccompat/").ok_or(SchemaError::NotFound)?;
                 self.http.get(format!("{base}/registry/v3/{path}"))
@@ -266,6 +316,7 @@ impl SchemaRegistryEndpoint {
         Err(match (call, status.as_u16()) {
             (Call::Post(..), 400 | 409 | 413 | 422) => SchemaError::Unusable(message),
             (Call::GetIfSupported(_) | Call::GetFromApicurio(_), 404) => SchemaError::NotFound,
+            (Call::GetSchema(_), 403) => SchemaError::Forbidden,
             _ if NOT_FOUND_CODES.contains(&fault.error_code) => SchemaError::NotFound,
             (_, status) => SchemaError::Unavailable(format!("status {status} {message}")),
         })

@@ -4,6 +4,7 @@ use serde::Deserialize;
 pub use sluice_types::SchemaReference;
 use uuid::Uuid;
 
+use super::rules::RuleSet;
 use crate::schema::{SchemaId, SchemaType};
 
 /// A schema in the schema registry.
@@ -34,6 +35,7 @@ pub struct SchemaDocument {
     /// The text of the schema. For Protobuf, it can also be a `FileDescriptorProto` in base64.
     pub schema: String,
     pub references: Option<Vec<SchemaReference>>,
+    rule_set: Option<RuleSet>,
 }
 
 impl SchemaDocument {
@@ -44,6 +46,14 @@ impl SchemaDocument {
     /// Returns the name of the format, or `None` if it is not supported.
     pub fn format(&self) -> Option<&'static str> {
         SchemaType::named(self.type_name()).map(|known| known.name)
+    }
+
+    /// # Errors
+    /// The reason, if the schema has a rule that writers must run.
+    pub(super) fn check_writable(&self) -> Result<(), String> {
+        self.rule_set
+            .as_ref()
+            .map_or(Ok(()), RuleSet::check_writable)
     }
 
     pub(super) fn type_name(&self) -> &str {

@@ -16,6 +16,7 @@ mod config;
 mod documents;
 mod metrics;
 mod references;
+mod rules;
 mod schemas;
 mod sharing;
 #[cfg(test)]

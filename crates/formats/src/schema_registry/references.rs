@@ -97,7 +97,9 @@ async fn fetch_reference(
         SchemaError::Unusable(reason) => {
             SchemaError::Unusable(shorten(format!("it references {subject}, and {reason}")))
         }
-        error @ (SchemaError::Unavailable(_) | SchemaError::TooSlow) => error,
+        error @ (SchemaError::Unavailable(_) | SchemaError::Forbidden | SchemaError::TooSlow) => {
+            error
+        }
     })?;
     let found_type = response.type_name();
     if found_type != schema_type.registry_name {

@@ -53,6 +53,8 @@ pub struct RegisteredSchema {
     pub(crate) schema_type: &'static SchemaType,
     /// An error is kept too, so that a schema is parsed only once.
     pub(crate) schema: Result<Box<dyn Schema>, String>,
+    /// An error if the schema has a rule that writers must run.
+    writable: Result<(), String>,
     /// `None` if no worker needs it.
     pub(crate) source: Option<Arc<Source>>,
     /// The hash of the text and the references, as the schema registry has returned them for the
@@ -96,6 +98,12 @@ impl RegisteredSchema {
             .map_err(|reason| self.not_compiled(reason))
     }
 
+    /// Returns the schema, or why no record of this format can be written with it.
+    pub(crate) fn schema_for_writing(&self, format: Format) -> Result<&dyn Schema, String> {
+        self.writable.clone()?;
+        self.schema_for(format)
+    }
+
     pub(crate) fn not_compiled(&self, reason: &str) -> String {
         format!(
             "it cannot be compiled as {}: {reason}",
@@ -119,6 +127,11 @@ pub enum SchemaError {
     /// The schema registry does not have the schema.
     #[error("the schema registry does not have the schema")]
     NotFound,
+    /// The schema registry responds 403 for this id, although it returns the schemas of others.
+    #[error(
+        "the schema registry responds 403 for it: the id is unknown, or Sluice may not read it"
+    )]
+    Forbidden,
     /// The schema exists, but is not valid or not supported. The text has the reason.
     #[error("{0}")]
     Unusable(String),
@@ -434,6 +447,7 @@ impl CachedSchemaRegistry {
                 SchemaError::Unusable(reason) => RegistrationError::Refused(reason),
                 SchemaError::TooSlow => RegistrationError::Unavailable(error.to_string()),
                 SchemaError::NotFound => RegistrationError::Refused(error.to_string()),
+                SchemaError::Forbidden => RegistrationError::Unavailable(error.to_string()),
             })
         })
     }
@@ -591,11 +605,13 @@ impl CachedSchemaRegistry {
                  base64, and no record can be written with it"
             );
         }
-        if matches!(found, Err(Failure::Shared(SchemaError::NotFound)))
+        if let Err(Failure::Shared(error @ (SchemaError::NotFound | SchemaError::Forbidden))) =
+            &found
             && self.inner.is_unreported(None).await
         {
             tracing::warn!(
                 %id,
+                %error,
                 "the schema registry does not have this id: records with it are returned as \
                  base64, and no record can be written with it; check that all producers use this \
                  registry"
@@ -617,6 +633,7 @@ impl CachedSchemaRegistry {
         let schema_type = SchemaType::named(name).ok_or_else(unknown)?;
         let guid = document.guid().map(SchemaId::Guid);
         let fingerprint = inner.fingerprint(&document);
+        let writable = document.check_writable();
         let subject = document.subject.unwrap_or_default();
         let definition = SchemaDefinition {
             text: document.schema,
@@ -647,6 +664,7 @@ impl CachedSchemaRegistry {
                 guid,
                 schema_type,
                 schema,
+                writable,
                 source: source
                     .filter(|source| source.kept_bytes() > 0)
                     .map(Arc::new),
@@ -766,7 +784,9 @@ impl CachedSchemaRegistryInner {
         (self.hasher).hash_one((document.type_name(), &document.schema, references))
     }
 
+    /// Only writers look versions up. The rules of a version may be missing in the response for its id.
     fn version(&self, document: &SchemaDocument) -> Result<Version, SchemaError> {
+        document.check_writable().map_err(SchemaError::Unusable)?;
         let id = document.id.and_then(SchemaId::new);
         Ok(Version {
             id: id.ok_or_else(|| unavailable("its response has no id for the version"))?,

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_runtime::Deadline;
+use sluice_types::{Format, RecordHeaders};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::{CachedSchemaRegistry, SchemaError, SchemaRegistryConfig};
-use crate::schema::SchemaRef;
+use crate::schema::{SchemaId, SchemaRef};
+use crate::tests::{CACHE_BYTES, FORBIDDEN, fetch, read_value, serve_paths};
 
 const TTL: Duration = Duration::from_millis(100);
 const LONG: Duration = Duration::from_secs(60);
@@ -22,6 +24,7 @@ enum Behaviour {
     Has(u32),
     NoSubject,
     Failing,
+    Forbidding,
     Silent,
 }
 
@@ -44,7 +47,7 @@ impl FakeSchemaRegistry {
             certificates: None,
             timeout: LONG,
             latest_ttl: TTL,
-            cache_bytes: crate::tests::CACHE_BYTES,
+            cache_bytes: CACHE_BYTES,
             text_bytes: 16 * SchemaRegistryConfig::LOAD_BYTES,
             workers: crate::tests::WORKERS,
         };
@@ -67,6 +70,7 @@ impl FakeSchemaRegistry {
                 Behaviour::Has(id) => (200, format!(r#"{{"id":{id},"schema":"\"string\""}}"#)),
                 Behaviour::NoSubject => (404, r#"{"error_code":40401,"message":""}"#.to_owned()),
                 Behaviour::Failing => (500, r#"{"error_code":50001,"message":""}"#.to_owned()),
+                Behaviour::Forbidding => (403, FORBIDDEN.to_owned()),
                 Behaviour::Silent => {
                     kept.push(stream);
                     continue;
@@ -187,4 +191,51 @@ async fn an_unresponsive_registry_does_not_delay_known_schemas() {
     check_still_latest(&fake, &schemas, 5).await;
     // This is much less than the timeout of the schema registry, and than half of a deadline.
     assert!(began.elapsed() < LONG / 3, "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn a_forbidden_id_is_base64_while_other_schemas_can_be_read() {
+    let document = r#"{"id":1,"schema":"\"string\""}"#;
+    // A node that has just started knows no id, and must find one.
+    for has_read_before in [true, false] {
+        let mut paths = vec![("/schemas/ids/1", document), ("/schemas/ids/9", FORBIDDEN)];
+        if !has_read_before {
+            paths.extend([
+                ("/subjects", r#"["a"]"#),
+                ("/subjects/a/versions/latest", document),
+            ]);
+        }
+        let paths = paths
+            .into_iter()
+            .map(|(path, body)| (path.to_owned(), body.to_owned()));
+        let registry = serve_paths(paths.collect(), CACHE_BYTES).await;
+        let headers = RecordHeaders::empty();
+        if has_read_before {
+            fetch(&registry, &[0, 0, 0, 0, 1, 0], headers).await;
+        }
+        let value = [0, 0, 0, 0, 9, 0];
+        let (_, schemas) = fetch(&registry, &value, headers).await;
+        let record = read_value(&schemas, Format::Avro, &value, headers);
+        assert_eq!(record["value_encoding"], "base64");
+        let reason = record["value_error"].as_str().unwrap();
+        assert!(
+            reason.contains("id 9") && reason.contains("403"),
+            "{reason}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_registry_that_forbids_every_id_is_unavailable() {
+    let (fake, schemas) = FakeSchemaRegistry::start().await;
+    assert_eq!(latest(&schemas).await, Ok(1));
+    fake.set_behaviour(Behaviour::Forbidding);
+    let found = schemas
+        .by_id(SchemaId::Number(2), Deadline::after(LONG))
+        .await;
+    let error = found.unwrap_err();
+    assert!(
+        matches!(&error, SchemaError::Unavailable(it) if it.contains("403")),
+        "{error}"
+    );
 }

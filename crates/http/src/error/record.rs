@@ -35,7 +35,7 @@ pub fn record_problem(error: &RecordError, topic: &TopicName) -> Problem {
         RecordError::SchemaNotFound(missing) => {
             let MissingSchema { schema, what, reason } = &**missing;
             let detail = match reason {
-                Some(reason) => format!("The schema {schema} for the {what} exists, but cannot be used: {reason}."),
+                Some(reason) => format!("The schema {schema} for the {what} cannot be used: {reason}."),
                 None => format!("The schema registry does not have the schema {schema} for the {what}: register it, or correct {what}_schema."),
             };
             new(Code::SchemaNotFound, detail.into())

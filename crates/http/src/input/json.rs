@@ -181,28 +181,42 @@ impl<'de, E: JsonVisitor<'de>> Visitor<'de> for AnyJson<E> {
     }
 }
 
-/// Parses the members `headers` and `binary_headers` of a record. Each error has a path within the
-/// record, and a message.
-pub fn parse_headers(
-    headers: Option<&RawValue>,
-    binary_headers: Option<&RawValue>,
-    mut add_error: impl FnMut(&str, String),
-) -> RecordHeaders {
-    if headers.is_none() && binary_headers.is_none() {
-        return RecordHeaders::default();
-    }
-    let text = headers.map_or("{}", RawValue::get).as_bytes();
-    let read = read_headers(text, binary_headers.map(|names| names.get().as_bytes()));
-    let headers = read.unwrap_or_else(|errors| {
-        for error in errors {
-            add_error(&error.path, error.message);
+/// The members of a record that have its headers.
+#[derive(Clone, Copy, Default)]
+pub struct SentHeaders<'a> {
+    pub headers: Option<&'a RawValue>,
+    pub all_headers: Option<&'a RawValue>,
+    pub binary_headers: Option<&'a RawValue>,
+}
+
+impl<'a> SentHeaders<'a> {
+    /// Each error has a path within the record, and a message.
+    pub fn parse(self, mut add_error: impl FnMut(&str, String)) -> RecordHeaders {
+        if self
+            .headers
+            .or(self.all_headers)
+            .or(self.binary_headers)
+            .is_none()
+        {
+            return RecordHeaders::default();
         }
-        RecordHeaders::default()
-    });
-    if let Err(allowed) = check_delay_header(&headers, &ClusterClock) {
-        add_error("headers", allowed.to_owned());
+        let text = |json: Option<&'a RawValue>| json.map(|json| json.get().as_bytes());
+        let read = read_headers(
+            text(self.headers),
+            text(self.binary_headers),
+            text(self.all_headers),
+        );
+        let headers = read.unwrap_or_else(|errors| {
+            for error in errors {
+                add_error(&error.path, error.message);
+            }
+            RecordHeaders::default()
+        });
+        if let Err(allowed) = check_delay_header(&headers, &ClusterClock) {
+            add_error("headers", allowed.to_owned());
+        }
+        headers
     }
-    headers
 }
 
 #[cfg(test)]

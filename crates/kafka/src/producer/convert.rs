@@ -86,8 +86,11 @@ impl Converter {
         serializers: [Serializer; 2],
         records: &mut Vec<ProducerRecord>,
     ) -> Result<RefusedRecords, Error> {
-        let has_base64 = |it: &ProducerRecord| it.is_key_base64 || it.is_value_base64;
-        if serializers.iter().all(Serializer::is_json) && !records.iter().any(has_base64) {
+        let is_kept = |record: &ProducerRecord, part: usize| match text_of(record, part) {
+            (Some(text), is_base64) => !is_base64 && serializers[part].keeps(text),
+            (None, _) => true,
+        };
+        if records.iter().all(|it| is_kept(it, 0) && is_kept(it, 1)) {
             return Ok(RefusedRecords::new());
         }
         let mut job = Job {
@@ -123,6 +126,17 @@ impl Converter {
         self.memory.added.merge(&mut job.memory.added);
         *records = job.records;
         Ok(job.refused)
+    }
+
+    /// Counts bytes by which the caller has made the records longer.
+    ///
+    /// # Errors
+    /// [`Error::LimitReached`], [`Error::RequestTooLarge`].
+    pub fn count_added(&mut self, bytes: u64) -> Result<(), Error> {
+        match bytes {
+            0 => Ok(()),
+            _ => self.memory.grow(bytes),
+        }
     }
 
     /// Passes the count of the added bytes on.

@@ -51,7 +51,8 @@ impl ProducerRecord {
 #[derive(Clone, Debug)]
 pub struct ProduceRequest {
     pub topic: TopicName,
-    pub key_format: Format,
+    /// `None` means that a JSON string is stored as its text, and other JSON as it is.
+    pub key_format: Option<Format>,
     pub value_format: Format,
     pub key_schema: SchemaChoice,
     pub value_schema: SchemaChoice,
@@ -70,7 +71,7 @@ impl ProduceRequest {
     pub const MAX_HEADERS: usize = 100_000;
 
     pub(super) fn needs_schemas(&self) -> bool {
-        needs_schema(self.key_format) || needs_schema(self.value_format)
+        self.key_format.is_some_and(needs_schema) || needs_schema(self.value_format)
     }
 
     /// Returns the serializer for the keys and the one for the values.

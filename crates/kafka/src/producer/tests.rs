@@ -70,7 +70,7 @@ fn produce_request(values: impl IntoIterator<Item = String>) -> ProduceRequest {
     };
     ProduceRequest {
         topic: TOPIC.parse().unwrap(),
-        key_format: Format::Json,
+        key_format: Some(Format::Json),
         value_format: Format::Json,
         key_schema: Default::default(),
         value_schema: Default::default(),

@@ -308,7 +308,7 @@ async fn an_unusable_schema_is_reported_for_the_records_that_need_it() {
         let refused = refused.expect_problem(422, "schema_not_found");
         assert_eq!(refused["schema"], named);
         let advice = if named == subject {
-            "exists, but cannot be used: its type is PROTOBUF."
+            "cannot be used: its type is PROTOBUF."
         } else {
             "register it, or correct value_schema."
         };

@@ -112,6 +112,10 @@ async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
         with_body(b"text"),
         &[("content-type", "text/plain; charset=utf-8")],
     );
+    let all_headers = concat!(
+        r#"[{"key":"content-type","value":""},{"key":"raw","value":"first"},"#,
+        r#"{"key":"raw","value":"/w==","value_encoding":"base64"},{"key":"text","value":"/w=="}]"#,
+    );
     assert_headers(
         with_body(b"[1]"),
         &[
@@ -121,6 +125,7 @@ async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
                 "{%22content-type%22:%22%22,%22raw%22:%22/w==%22,%22text%22:%22/w==%22}",
             ),
             ("ce-kafkabinaryheaders", "[%22raw%22]"),
+            ("ce-kafkaallheaders", &all_headers.replace('"', "%22")),
             ("ce-kafkaheadersomitted", "true"),
         ],
     );

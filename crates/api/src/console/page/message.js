@@ -69,11 +69,12 @@ export function MessageActions({ name, message }) {
 function Payload({ record }) {
   if (!record) return html`<${Card} title="Value"><p class="empty">The record cannot be read. Kafka may have deleted it.</p><//>`;
   const encoding = record.value_encoding && html`<span class="faint">Shown as ${record.value_encoding}</span>`;
+  const headers = record.all_headers?.map(({ key, value }) => [key, value]) ?? Object.entries(record.headers ?? {});
   return html`
     <div class="columns">
       <${Card} title="Value" aside=${encoding}><pre>${show(record.value, MAX_TEXT, 2) ?? 'null'}</pre><//>
       <${Card} title="Headers">
-        <${Table} rows=${Object.entries(record.headers ?? {})} empty="The record has no headers." columns=${[
+        <${Table} rows=${headers} empty="The record has no headers." columns=${[
           ['Name', ([header]) => html`<code>${header}</code>`, 'prose'],
           ['Value', ([, value]) => text(show(value, MAX_TEXT)), 'prose'],
         ]} />

@@ -384,6 +384,7 @@ fn a_format_that_panics_ends_nothing() {
         id: SchemaId::Number(1),
         guid: None,
         schema_type: &crate::avro::AVRO,
+        writable: Ok(()),
         source: None,
         schema: Ok(Box::new(Failing)),
         fingerprint: 0,

@@ -54,7 +54,7 @@ pub struct RegisteredSchema {
     /// An error is kept too, so that a schema is parsed only once.
     pub(crate) schema: Result<Box<dyn Schema>, String>,
     /// An error if the schema has a rule that writers must run.
-    writable: Result<(), String>,
+    pub(crate) writable: Result<(), String>,
     /// `None` if no worker needs it.
     pub(crate) source: Option<Arc<Source>>,
     /// The hash of the text and the references, as the schema registry has returned them for the

@@ -21,7 +21,6 @@ from ._types import (
     Cancelled,
     ConsumeOptions,
     Message,
-    NewRecord,
     Output,
     ProduceOptions,
     Record,
@@ -29,6 +28,7 @@ from ._types import (
     StreamRecord,
     Subscription,
     WorkOptions,
+    Writable,
     WriteFormats,
     Written,
 )
@@ -96,13 +96,13 @@ class AsyncClient:
         await self._http.close()
 
     @overload
-    async def produce(self, topic: str, records: NewRecord, **options: Unpack[ProduceOptions]) -> Written: ...
+    async def produce(self, topic: str, records: Writable, **options: Unpack[ProduceOptions]) -> Written: ...
     @overload
     async def produce(
-        self, topic: str, records: Iterable[NewRecord], **options: Unpack[ProduceOptions]
+        self, topic: str, records: Iterable[Writable], **options: Unpack[ProduceOptions]
     ) -> list[Written]: ...
     async def produce(
-        self, topic: str, records: NewRecord | Iterable[NewRecord], **options: Unpack[ProduceOptions]
+        self, topic: str, records: Writable | Iterable[Writable], **options: Unpack[ProduceOptions]
     ) -> Written | list[Written]:
         """Writes one record or up to 10,000, and returns when all in-sync replicas have them.
 
@@ -113,7 +113,7 @@ class AsyncClient:
         behind the others. Raises `ProduceError`, with the result of each record, unless all are written.
         """
         results = await self._write(Write.of(topic, records, options))
-        return results[0] if isinstance(records, Mapping) else results
+        return results[0] if isinstance(records, (Mapping, Record)) else results
 
     async def consume(
         self,
@@ -180,7 +180,7 @@ class AsyncClient:
             while (records := await session.poll()) is not None:
                 for record in session.inputs(records):
                     result = None
-                    with session.handling() as set_output:
+                    with session.handling(record) as set_output:
                         result = await call_handler(handler, record)
                         set_output(result)
                     if inspect.isasyncgen(result):

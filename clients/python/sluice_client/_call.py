@@ -9,7 +9,19 @@ from typing import Self, cast
 
 from ._http import is_temporary
 from ._trace import trace_headers
-from ._types import Json, ProduceError, ProduceOptions, SluiceError, Written, checked, encode_all, to_json
+from ._types import (
+    Json,
+    ProduceError,
+    ProduceOptions,
+    Record,
+    SluiceError,
+    Written,
+    checked,
+    encode,
+    listed,
+    record_to_json,
+    to_json,
+)
 
 
 @dataclass
@@ -35,7 +47,10 @@ class Write:
         trace = trace_headers()
         encoded = []
         ordering_keys = []
-        for record in encode_all(records):
+        for given in listed(records):
+            origin = given if isinstance(given, Record) else None
+            copy = origin and {"key": origin.key, "value": origin.value, "headers": origin.headers}
+            record = encode(copy or given, origin)
             if "topic" in record:
                 raise TypeError("a record must not have a topic: that is the first argument of produce")
             if exactly_once:
@@ -43,7 +58,7 @@ class Write:
             headers = record.get("headers") or {}
             if trace and "traceparent" not in headers:
                 record["headers"] = {**trace, **headers}
-            encoded.append(to_json(record))
+            encoded.append(record_to_json(record, origin))
             ordering_keys.append(ordering_keys_of(record))
         return cls(topic, encoded, ordering_keys, query, exactly_once, resend_unknown, retry_ms)
 

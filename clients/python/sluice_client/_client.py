@@ -25,7 +25,6 @@ from ._types import (
     ClientClosedError,
     ConsumeOptions,
     Message,
-    NewRecord,
     Output,
     ProduceOptions,
     Record,
@@ -33,6 +32,7 @@ from ._types import (
     StreamRecord,
     Subscription,
     WorkOptions,
+    Writable,
     WriteFormats,
     Written,
 )
@@ -96,16 +96,16 @@ class Client:
             self._close_and_wait(thread)
 
     @overload
-    def produce(self, topic: str, records: NewRecord, **options: Unpack[ProduceOptions]) -> Written: ...
+    def produce(self, topic: str, records: Writable, **options: Unpack[ProduceOptions]) -> Written: ...
     @overload
-    def produce(self, topic: str, records: Iterable[NewRecord], **options: Unpack[ProduceOptions]) -> list[Written]: ...
+    def produce(self, topic: str, records: Iterable[Writable], **options: Unpack[ProduceOptions]) -> list[Written]: ...
     def produce(
-        self, topic: str, records: NewRecord | Iterable[NewRecord], **options: Unpack[ProduceOptions]
+        self, topic: str, records: Writable | Iterable[Writable], **options: Unpack[ProduceOptions]
     ) -> Written | list[Written]:
         """Writes one record or several. See `AsyncClient.produce`."""
         write = Write.of(topic, records, options)
         results = self._thread().run(partial(self._client._write, write))
-        return results[0] if isinstance(records, Mapping) else results
+        return results[0] if isinstance(records, (Mapping, Record)) else results
 
     def consume(
         self,
@@ -157,7 +157,7 @@ class Client:
             while (records := self._run(session.poll)) is not None:
                 for record in session.inputs(records):
                     result = None
-                    with session.handling() as set_output, in_trace_of(record):
+                    with session.handling(record) as set_output, in_trace_of(record):
                         set_output(result := handler(record))
                     refuse_awaitable(result)
                 self._run(session.write_and_commit)

@@ -19,6 +19,7 @@ import httpx
 
 from ._log import log
 from ._runtime import PerLoop, Threads
+from ._texts import parse_response
 from ._types import Json, SluiceError, check_range, to_json
 
 Token = str | Callable[[], str | Awaitable[str]] | None
@@ -262,14 +263,14 @@ class Http:
         async with self.open(method, path, body, **options) as response:
             await response.aread()
         try:
-            return {} if method == "DELETE" else dict(response.json())
+            return {} if method == "DELETE" else parse_response(response.content)
         except (ValueError, TypeError):
             raise SluiceError(
                 {"code": "outcome_unknown", "detail": "the response is incomplete, or is not JSON"}
             ) from None
 
     async def call(
-        self, method: str, path: str, body: Json | None = None, *, timeout: float | None = None, **options: Any
+        self, method: str, path: str, body: Json | bytes | None = None, *, timeout: float | None = None, **options: Any
     ) -> Json:
         """Repeats an idempotent request until it succeeds or is refused. Only small requests have a `timeout`."""
         attempt = 0

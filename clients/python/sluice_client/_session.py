@@ -78,7 +78,7 @@ class Session:
             return None
         seconds = min(self._lifetime_ms / 4_000, EXIT_TIMEOUT)
         self._renewal = repeat(min(seconds, COMMIT_INTERVAL), partial(self._commit_processed, seconds, self._http.once))
-        return [Record(**decode(record, self._spec)) for record in response["records"]]
+        return [decode(Record, record, self._spec) for record in response["records"]]
 
     def one_by_one(self, records: list[Record]) -> Iterator[Record]:
         for record in records:
@@ -149,7 +149,7 @@ class Session:
         self._poll["after"] = self._cursor
         return await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
 
-    async def _advance(self, action: str, body: Json, **options: Any) -> Json | None:
+    async def _advance(self, action: str, body: Json | bytes, **options: Any) -> Json | None:
         """Sends a request whose response has the next cursor. Returns `None` if the session has ended."""
         try:
             response = await self._http.call("POST", f"{self._path}/{action}", body, **options)

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import json
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from urllib.parse import quote
@@ -12,6 +11,7 @@ import httpx
 from ._http import Http, is_temporary, pause
 from ._log import log
 from ._stop import Stop
+from ._texts import parse_line
 from ._types import Json, SluiceError, StreamOptions, StreamRecord, checked, decode, names
 
 # Seconds. A stream has a byte every 15 s.
@@ -101,9 +101,9 @@ async def read(response: httpx.Response, formats: Json) -> AsyncIterator[list[St
     # `aiter_lines` would also split at characters within a JSON string, such as U+2028.
     async for chunk in response.aiter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
-        for is_event, items in itertools.groupby(map(json.loads, lines), lambda item: "event" in item):
+        for is_event, items in itertools.groupby(map(parse_line, lines), lambda item: "event" in item):
             if is_event:
                 for event in items:
                     yield event
             else:
-                yield [StreamRecord(**decode(item, formats), cursor=item["cursor"]) for item in items]
+                yield [decode(StreamRecord, item, formats, cursor=item["cursor"]) for item in items]

@@ -1,7 +1,6 @@
 """A session that commits only in transactions, together with its output."""
 
 import contextlib
-import json
 import math
 import time
 from collections.abc import Callable, Iterator
@@ -26,8 +25,9 @@ from ._types import (
     WriteFormats,
     checked,
     encode,
-    encode_all,
+    listed,
     place_of,
+    record_to_json,
     to_json,
 )
 
@@ -46,7 +46,7 @@ class Result:
     """What has become of one input record."""
 
     place: Place
-    output: list[Json] = field(default_factory=list)
+    output: list[bytes] = field(default_factory=list)
     error: Exception | None = None
     is_dead_letter: bool = False
 
@@ -108,14 +108,13 @@ class Transformer(Session):
             self._poll["max_records"] = min(max(int(fitting), 1), self._max_records)
 
     @contextlib.contextmanager
-    def handling(self) -> Iterator[Callable[[Output], None]]:
-        """Yields a function that takes the output for the last input, and catches the handler's exception."""
+    def handling(self, record: Record) -> Iterator[Callable[[Output], None]]:
+        """Yields a function that takes the output for `record`, the last input, and catches the handler's exception."""
         assert self._results
         result = self._results[-1]
 
         def set_output(output: Output) -> None:
-            # A copy, so that a value that is not JSON fails here, and not in the request for the whole poll.
-            result.output = json.loads(to_json(encode_all(output)))
+            result.output = [record_to_json(encode(new, record), record) for new in listed(output)]
 
         try:
             yield set_output
@@ -138,7 +137,8 @@ class Transformer(Session):
                 result.output = [await self._dead_letter(result.place, result.error)]
                 result.error = None
                 result.is_dead_letter = True
-        body = {"cursor": self._cursor, "records": [new for result in results for new in result.output]}
+        records = b",".join(new for result in results for new in result.output)
+        body = b'{"cursor":%b,"records":[%b]}' % (to_json(self._cursor), records)
         try:
             # Whatever the outcome is, the cursor of the response continues at the right place.
             response = await self._advance("transaction", body, query=self._formats)
@@ -166,7 +166,7 @@ class Transformer(Session):
         self._cursor = self._poll["after"]
         self._poll["max_records"] = len(before)
 
-    async def _dead_letter(self, place: Place, error: Exception) -> Json:
+    async def _dead_letter(self, place: Place, error: Exception) -> bytes:
         log.error("%s becomes a dead letter", place, exc_info=error)
         original = await self._read_bytes(place)
         added = {
@@ -182,7 +182,7 @@ class Transformer(Session):
             letter |= {"key": original.key, "value": original.value, "headers": original.headers | headers}
         if letter["key"] is None and letter["value"] is None:
             letter["value"] = b""  # The API refuses a record that has neither.
-        return encode(letter)
+        return to_json(encode(letter, original))
 
     async def _read_bytes(self, place: Place) -> Record | None:
         """Decoding has lost the exact bytes. Returns `None` if Kafka has deleted the record since."""

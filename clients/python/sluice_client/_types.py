@@ -5,10 +5,13 @@ import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, Required, TypedDict
+from typing import Any, Literal, NamedTuple, Required, TypedDict, TypeVar
+
+from ._texts import TEXT, member_of
 
 Json = dict[str, Any]
 WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
+Header = tuple[str, str | bytes | None]
 BYTES = (bytes, bytearray, memoryview)
 CONTAINERS = (dict, list, tuple)
 CLIENT_CLOSED = "the client is closed"
@@ -27,8 +30,26 @@ class Place(NamedTuple):
         return self.topic == other.topic and self.partition == other.partition
 
 
+class Received:
+    """Keeps the source of a record apart from its fields, so that `vars`, `asdict` and `pickle` leave it out."""
+
+    __slots__ = ("_source",)
+    _source: tuple[Callable[[], str], Mapping[str, Any]]
+
+    def __getstate__(self) -> Json:
+        return self.__dict__
+
+    def _text_of(self, part: str) -> str | None:
+        """Returns the JSON text of the key or the value, if parsing may have changed it."""
+        if not hasattr(self, "_source"):
+            return None
+        get_text, formats = self._source
+        is_text = formats.get(f"{part}_format", "string") == "string"
+        return None if is_text else member_of(get_text(), part)
+
+
 @dataclass(frozen=True)
-class Record:
+class Record(Received):
     """A record of a topic. A key, value or header that does not have the requested format is `bytes`."""
 
     topic: str
@@ -39,9 +60,17 @@ class Record:
     key: Any
     value: Any
     headers: dict[str, str | bytes | None]
+    """The last value of each name."""
+    tombstone: bool = field(default=False, kw_only=True)
+    """Whether the value is a Kafka null. It is `False` for the JSON value `null`."""
+    all_headers: list[Header] | None = field(default=None, kw_only=True)
+    """All headers in order, if `headers` lacks one, for example because its name is repeated."""
     key_error: str | None = field(default=None, kw_only=True)
     """Why the key does not have the requested format."""
     value_error: str | None = field(default=None, kw_only=True)
+
+
+AnyRecord = TypeVar("AnyRecord", bound=Record)
 
 
 @dataclass
@@ -83,7 +112,8 @@ class StreamRecord(Record):
 def fake_message(value: Any = None, *, is_aborted: bool = False, **fields: Any) -> Message:
     """Returns a message, which is also a record, for the test of a handler. `fields` replace the defaults."""
     defaults: Json = {"topic": "test", "partition": 0, "offset": 0, "timestamp": 0, "key": None, "headers": {}}
-    return Message(**{**defaults, "delivery_count": 1, **fields}, value=value, _abort=Abort(is_aborted))
+    defaults |= {"tombstone": value is None, "delivery_count": 1}
+    return Message(**{**defaults, **fields}, value=value, _abort=Abort(is_aborted))
 
 
 class NewRecord(TypedDict, total=False):
@@ -94,7 +124,11 @@ class NewRecord(TypedDict, total=False):
 
     key: Any
     value: Any
+    tombstone: bool
+    """With `False`, `None` is stored as a value."""
     headers: Mapping[str, str | bytes | None]
+    all_headers: Sequence[Header] | None
+    """Those of a record that was read. Each name keeps all its values, unless `headers` changes it or leaves it out."""
     partition: int
     timestamp: int
     delay_ms: int
@@ -107,6 +141,8 @@ class OutputRecord(NewRecord, total=False):
     topic: Required[str]
 
 
+Writable = NewRecord | Record
+"""Of a record that was read, the key, the value and the headers are written."""
 Output = OutputRecord | Iterable[OutputRecord]
 Cancelled = Literal["cancelled", "in_flight", "dead", "ended"]
 
@@ -313,22 +349,30 @@ def names(topics: str | Sequence[str]) -> list[str]:
     return [topics] if isinstance(topics, str) else list(topics)
 
 
-def decode(record: Json, formats: Mapping[str, Any]) -> Json:
-    """Returns the fields of `Record` from a record of a response."""
+def decode(kind: type[AnyRecord], record: Json, formats: Mapping[str, Any], **fields: Any) -> AnyRecord:
+    """Returns a record of a response. `fields` are those that `kind` adds to `Record`."""
     headers = record["headers"]
     for name in record.get("binary_headers", ()):
         headers[name] = b64decode(headers[name])
-    return {
-        "topic": record["topic"],
-        "partition": record["partition"],
-        "offset": record["offset"],
-        "timestamp": record.get("timestamp"),
-        "key": decode_part(record.get("key"), record.get("key_encoding"), formats.get("key_format")),
-        "value": decode_part(record.get("value"), record.get("value_encoding"), formats.get("value_format")),
-        "headers": headers,
-        "key_error": record.get("key_error"),
-        "value_error": record.get("value_error"),
-    }
+    if all_headers := record.get("all_headers"):
+        all_headers = [(it["key"], decode_part(it["value"], it.get("value_encoding"), None)) for it in all_headers]
+    decoded = kind(
+        topic=record["topic"],
+        partition=record["partition"],
+        offset=record["offset"],
+        timestamp=record.get("timestamp"),
+        key=decode_part(record.get("key"), record.get("key_encoding"), formats.get("key_format")),
+        value=decode_part(record.get("value"), record.get("value_encoding"), formats.get("value_format")),
+        headers=headers,
+        # A node of version 0.1.0 does not say it.
+        tombstone=record.get("tombstone", record.get("value") is None),
+        all_headers=all_headers,
+        key_error=record.get("key_error"),
+        value_error=record.get("value_error"),
+        **fields,
+    )
+    object.__setattr__(decoded, "_source", (record[TEXT], formats))
+    return decoded
 
 
 def decode_part(data: Any, encoding: str | None, requested_format: str | None) -> Any:
@@ -336,19 +380,28 @@ def decode_part(data: Any, encoding: str | None, requested_format: str | None) -
     return b64decode(data) if is_base64 and data is not None else data
 
 
-def encode_all(records: object) -> list[Json]:
-    """Returns one record or several as a request has them."""
+def listed(records: object) -> Iterable[object]:
+    """Returns one record or several as several."""
     if isinstance(records, (Mapping, str, bytes)) or not isinstance(records, Iterable):
-        return [encode(records)]
-    return [encode(record) for record in records]
+        return [records]
+    return records
 
 
-def encode(record: object) -> Json:
+def encode(record: object, origin: Record | None = None) -> Json:
+    """Returns a record as a request has it. `origin` is the record from which it was made."""
     if not isinstance(record, Mapping):
         raise TypeError(f'expected a record such as {{"value": 1}}, or a list of records, not {type(record).__name__}')
     if "value" not in record:
         raise TypeError('a record must have a "value". For a tombstone, it is None')
     fields: Json = dict(record)
+    # A tombstone with a key needs no mark.
+    needs_mark = origin and origin.value is None and (not origin.tombstone or fields.get("key") is None)
+    if origin and needs_mark and fields["value"] is None:
+        fields.setdefault("tombstone", origin.tombstone)
+    if origin and "headers" in fields:
+        fields.setdefault("all_headers", origin.all_headers)
+    if all_headers := fields.pop("all_headers", None):
+        fields["all_headers"] = [encode_header(*header) for header in all_headers]
     for part in ("key", "value"):
         if isinstance(fields.get(part), BYTES):
             fields |= {part: b64encode(fields[part]).decode(), f"{part}_encoding": "base64"}
@@ -364,6 +417,27 @@ def encode(record: object) -> Json:
         if binary:
             fields["binary_headers"] = list(binary)
     return fields
+
+
+def encode_header(name: str, value: object) -> Json:
+    if isinstance(value, BYTES):
+        return {"key": name, "value": b64encode(value).decode(), "value_encoding": "base64"}
+    return {"key": name, "value": value}
+
+
+def record_to_json(fields: Json, origin: Record | None) -> bytes:
+    """Returns the text of an encoded record. An unchanged key or value of `origin` has the text that was read."""
+    if not origin:
+        return to_json(fields)
+    members = []
+    for name, data in fields.items():
+        text = to_json(data)
+        is_passed_on = name in ("key", "value") and data is not None and data is getattr(origin, name)
+        # A `dict` can be the same one, and yet be changed.
+        if is_passed_on and (read := origin._text_of(name)) and to_json(json.loads(read)) == text:
+            text = read.encode()
+        members.append(to_json(name) + b":" + text)
+    return b"{" + b",".join(members) + b"}"
 
 
 def check_names(container: Iterable[object]) -> None:

@@ -186,8 +186,8 @@ class Worker:
 
     def _begin(self, received: Json, start: Callable[[Message], Handling]) -> None:
         now = time.monotonic()
-        record = decode(received, self._request)
-        message = Message(**record, delivery_count=received["delivery_count"], replay=received.get("replay"))
+        delivery = {"delivery_count": received["delivery_count"], "replay": received.get("replay")}
+        message = decode(Message, received, self._request, **delivery)
         job = Job(message, received["receipt"], received_at=now, renewed_at=now)
         self._held[job.receipt] = job
         if self._stop.is_set:

@@ -6,6 +6,7 @@
  */
 
 import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
+import { parseResponse } from "./origin.js";
 import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
 import { chooseTransport, type Exchange, type OpenResponse, type Pool, type Transport } from "./transport.js";
 import type { ClientOptions, Json } from "./types.js";
@@ -155,7 +156,7 @@ export class Http {
     let text = "";
     for await (const chunk of this.open(method, path, request)) text += chunk;
     try {
-      return method === "DELETE" ? undefined : JSON.parse(text);
+      return method === "DELETE" ? undefined : parseResponse(text);
     } catch {
       this.useNextNode();
       throw new SluiceError({ code: "outcome_unknown", detail: "the response is incomplete, or is not JSON" });

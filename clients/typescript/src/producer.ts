@@ -4,7 +4,7 @@ import { Call } from "./call.js";
 import { describe, SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
 import { RecordSender } from "./record-sender.js";
-import { encodeAll, orderingKeys } from "./records.js";
+import { encodeAll, orderingKeys, withoutPlace } from "./records.js";
 import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
 import type { Sender } from "./sender.js";
 import { activeContext, traceHeaders } from "./trace.js";
@@ -34,12 +34,12 @@ export class Producer {
     if (signal !== undefined && typeof signal?.addEventListener !== "function") {
       throw new TypeError("signal must be an AbortSignal");
     }
-    const list = [records].flat();
+    const list = Array.from(Array.isArray(records) ? records : [records], withoutPlace);
     if (list.some((record) => "topic" in Object(record))) {
       throw new TypeError("a record must not have a topic: that is the first argument of produce");
     }
     const context = activeContext();
-    let encoded = encodeAll(records, traceHeaders(context));
+    let encoded = encodeAll(list, traceHeaders(context));
     if (!encoded.length) return [];
     if (options.exactly_once) encoded = encoded.map((record) => withTopic(record, topic));
     // A call without retries has the time for the request before it, and for its own.

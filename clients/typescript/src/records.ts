@@ -1,11 +1,23 @@
 /** Converts between records and the JSON of the HTTP API. */
 
-import type { Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders } from "./types.js";
+import { stringify } from "./json.js";
+import { Origin } from "./origin.js";
+import type { Header, Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders } from "./types.js";
 
 /** How many bytes `toBase64` passes as the arguments of one call. */
 const CHUNK_BYTES = 8_192;
 const KEY_DECODER = new TextDecoder();
-const RECORD_FIELDS = ["topic", "key", "value", "headers", "partition", "timestamp", "delay_ms"];
+const RECORD_FIELDS = [
+  "topic",
+  "key",
+  "value",
+  "tombstone",
+  "headers",
+  "all_headers",
+  "partition",
+  "timestamp",
+  "delay_ms",
+];
 
 function fromBase64(text: string): Uint8Array {
   const characters = atob(text);
@@ -31,9 +43,27 @@ export const nameOf = ({ topic, partition, offset }: Place) => `${topic}[${parti
 export function decode(record: Json, formats: ReadOptions): KafkaRecord {
   const key = decodePart(record.key, record.key_encoding, formats.key_format);
   const value = decodePart(record.value, record.value_encoding, formats.value_format);
-  const { topic, partition, offset, timestamp, headers, key_error, value_error } = record;
+  const { topic, partition, offset, headers, key_error, value_error } = record;
+  // A producer can set a timestamp beyond 2^53.
+  const timestamp = typeof record.timestamp === "bigint" ? Number(record.timestamp) : record.timestamp;
+  // A node of version 0.1.0 does not say it.
+  const tombstone = record.tombstone ?? value === null;
   for (const name of record.binary_headers ?? []) headers[name] = fromBase64(headers[name]);
-  return { topic, partition, offset, timestamp, key, value, headers, key_error, value_error };
+  const all_headers = record.all_headers?.map(decodeHeader);
+  const decoded = { topic, partition, offset, timestamp, key, value, tombstone, headers, all_headers };
+  return new Origin(record, formats, all_headers).attachTo(Object.assign(decoded, { key_error, value_error }));
+}
+
+const decodeHeader = ({ key, value, value_encoding }: Json): Header => [key, decodePart(value, value_encoding)];
+
+/** Returns a record with more fields, which can still be written back. `decoded` is a result of `decode`. */
+export function withOriginOf<T extends object>(decoded: KafkaRecord, record: T): T {
+  return Origin.of(decoded)?.attachTo(record) ?? record;
+}
+
+/** Returns the key, the value and the headers of a record that was read, and any other record as it is. */
+export function withoutPlace(record: NewRecord): NewRecord {
+  return Origin.of(record)?.attachTo({ key: record.key, value: record.value, headers: record.headers }) ?? record;
 }
 
 function decodePart(data: Json, encoding?: string, format?: string): Json {
@@ -52,6 +82,7 @@ export function fakeMessage<Value = Json>(
     offset: 0,
     timestamp: 0,
     key: null,
+    tombstone: value === null,
     headers: {},
     delivery_count: 1,
     signal: new AbortController().signal,
@@ -65,11 +96,18 @@ export const typeOf = (value: unknown) => Object.prototype.toString.call(value).
 
 /**
  * Returns the JSON of each record, as a request has it. Those without a `traceparent` get `traceHeaders`.
+ * `origin` is that of the record from which they were made.
  * @throws {TypeError} for anything that would not be stored as it is.
  */
-export function encodeAll(records: NewRecord | readonly NewRecord[], traceHeaders?: RecordHeaders): string[] {
+export function encodeAll(
+  records: NewRecord | readonly NewRecord[],
+  traceHeaders?: RecordHeaders,
+  origin?: Origin,
+): string[] {
   // Unlike `map`, this visits the holes of an array.
-  return Array.from(Array.isArray(records) ? records : [records], (record) => encode(record, traceHeaders));
+  return Array.from(Array.isArray(records) ? records : [records], (record) =>
+    encode(record, traceHeaders, Origin.of(record) ?? origin),
+  );
 }
 
 /** The key of a record, its partition, or `null` for neither. Records that share one must keep their order. */
@@ -86,7 +124,7 @@ export function orderingKeys({ partition, key = null }: NewRecord): OrderingKey[
 function textOfKey(key: unknown): string {
   if (typeof key === "string") return key;
   const bytes = asBytes(key);
-  return bytes ? KEY_DECODER.decode(bytes) : JSON.stringify(key);
+  return bytes ? KEY_DECODER.decode(bytes) : stringify(key);
 }
 
 /** Returns the body of a request with encoded records and other fields. */
@@ -95,7 +133,7 @@ export function bodyWith(records: string[], fields: object = {}): string {
   return `${start}${records.join(",")}]}`;
 }
 
-function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
+function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin): string {
   if (typeOf(record) !== "Object") {
     throw new TypeError(`expected a record such as { value: 1 }, or an array of records, not ${typeOf(record)}`);
   }
@@ -104,6 +142,8 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
   const fields: Json = { ...record };
   for (const name of RECORD_FIELDS) if (name in record) fields[name] = (record as Json)[name];
   if (fields.value === undefined) throw new TypeError("the value of a record is undefined. For a tombstone, pass null");
+  origin?.restore(fields, refuseLoss);
+  if (fields.all_headers) fields.all_headers = fields.all_headers.map(encodeHeader);
   for (const part of ["key", "value"]) {
     const bytes = asBytes(fields[part]);
     if (!bytes) continue;
@@ -119,7 +159,12 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
     fields.headers = { ...fields.headers, [name]: toBase64(bytes) };
     fields.binary_headers = [...(fields.binary_headers ?? []), name];
   }
-  return JSON.stringify(fields, refuseLoss);
+  return stringify(fields, refuseLoss);
+}
+
+function encodeHeader([key, value]: Header): object {
+  const bytes = asBytes(value);
+  return bytes ? { key, value: toBase64(bytes), value_encoding: "base64" } : { key, value };
 }
 
 function asBytes(value: unknown): Uint8Array | undefined {

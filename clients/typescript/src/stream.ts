@@ -2,6 +2,7 @@
 
 import { isTemporary, SluiceError } from "./errors.js";
 import { type Http, retryTimeout } from "./http.js";
+import { parseRecord } from "./origin.js";
 import { decode } from "./records.js";
 import type { Json, StreamOptions, StreamRecord } from "./types.js";
 
@@ -40,7 +41,7 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
           if (!data) continue;
           if (!event) {
             attempt = 0;
-            yield { ...decode(JSON.parse(data), options), cursor: id as string };
+            yield Object.assign(decode(parseRecord(data), options), { cursor: id as string });
           } else if (event === "gap" || event === "recreated") {
             on_gap({ event, ...JSON.parse(data) });
           } else if (event === "end" || event === "problem") {

@@ -9,6 +9,7 @@ import {
   verdictOf,
 } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
+import { Origin } from "./origin.js";
 import { bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
 import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
@@ -82,7 +83,7 @@ export class Transformer extends Session {
       let output: Json;
       try {
         output = await handleInTrace(handler, record);
-        result.output = encodeAll(output);
+        result.output = encodeAll(output, undefined, Origin.of(record));
       } catch (cause) {
         if (isGenerator(output)) throw new TypeError(GENERATOR_HANDLER);
         result.error = new RecordError(result.place, cause);
@@ -151,10 +152,11 @@ export class Transformer extends Session {
       ...placeOf(error),
       ...(original ? { timestamp: original.timestamp } : { omitted: "record" }),
     };
-    const { key = null, value = null, headers = {} } = original ?? {};
+    const { key = null, value = null, headers = {}, all_headers } = original ?? {};
     for (const [name, each] of Object.entries(added)) if (each !== null) headers[`sluice-${name}`] = `${each}`;
     // The API refuses a record that has neither.
-    const deadLetter = { topic, key, value: key === null && value === null ? new Uint8Array() : value, headers };
+    const isEmpty = key === null && value === null;
+    const deadLetter = { topic, key, value: isEmpty ? new Uint8Array() : value, headers, all_headers };
     return encodeAll(deadLetter);
   }
 

@@ -6,6 +6,7 @@ export type Json = any;
 
 export type WriteFormat = "string" | "json" | "binary" | "avro" | "protobuf" | "json_schema";
 export type RecordHeaders = { [name: string]: string | Uint8Array | null };
+export type Header = [name: string, value: string | Uint8Array | null];
 
 interface RecordFields {
   topic: string;
@@ -14,14 +15,20 @@ interface RecordFields {
   /** Milliseconds since 1970. */
   timestamp: number | null;
   key: Json;
+  /** Whether the value is a Kafka null. It is `false` for the JSON value `null`. */
+  tombstone: boolean;
+  /** The last value of each name. */
   headers: RecordHeaders;
+  /** All headers in order, if `headers` lacks one, for example because its name is repeated. */
+  all_headers?: Header[];
   /** Why the key does not have the requested format. */
   key_error?: string;
 }
 
 /**
  * A record of a topic. A key, value or header that does not have the requested format is a `Uint8Array`,
- * and a Kafka null is `null`. Only a schema checks that a value has the shape of `Value`.
+ * a Kafka null is `null`, and an integer beyond 2^53 is a `bigint`. Only a schema checks that a value has the shape
+ * of `Value`.
  */
 export type KafkaRecord<Value = Json> = RecordFields &
   ({ value: Value | null; value_error?: undefined } | { value: Uint8Array; value_error: string });
@@ -51,15 +58,21 @@ export type Bytes = ArrayBufferLike | ArrayBufferView;
 
 /**
  * A record to write. A key or value that is `Bytes` is stored as it is, whatever the format is. Any other
- * must be JSON. What JSON would lose, such as a `Map` or `NaN`, is a `TypeError`.
+ * must be JSON, in which a `bigint` is a number. What JSON would lose, such as a `Map` or `NaN`, is a `TypeError`.
+ *
+ * A record that the library has read can be written too. Its key, its value and its headers are copied.
  */
 export interface NewRecord {
   key?: unknown;
   /** `null` writes a tombstone, and `undefined` is a `TypeError`. */
   value: unknown;
+  /** With `false`, `null` is stored as a value. */
+  tombstone?: boolean;
   headers?: { [name: string]: string | Bytes | null };
+  /** Those of a record that was read. Each name keeps all its values, unless `headers` changes it or leaves it out. */
+  all_headers?: readonly Header[];
   partition?: number;
-  timestamp?: number;
+  timestamp?: number | null;
   /** Queues deliver the record only after this time, at most a year. */
   delay_ms?: number;
 }

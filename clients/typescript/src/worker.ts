@@ -12,7 +12,7 @@ import {
 } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
 import { type Action, type ReceiptResult, ReceiptSender } from "./receipts.js";
-import { decode, nameOf } from "./records.js";
+import { decode, nameOf, withOriginOf } from "./records.js";
 import { clearTimeout, hostName, nextTurn, nodeProcess, setTimeout } from "./runtime.js";
 import type { Stop } from "./stop.js";
 import { handleInTrace } from "./trace.js";
@@ -232,8 +232,9 @@ export class Worker {
       return rejection(received.value_error);
     }
     try {
-      const result = await handleInTrace(this.handler, {
-        ...decode(received, this.options),
+      const record = decode(received, this.options);
+      const message = withOriginOf(record, {
+        ...record,
         delivery_count: received.delivery_count,
         replay: received.replay,
         // Node creates a signal only when it is first used, which costs more than the rest of a job.
@@ -242,6 +243,7 @@ export class Worker {
           return controller.signal;
         },
       });
+      const result = await handleInTrace(this.handler, message);
       if (!isGenerator(result)) return ACKNOWLEDGE;
       this.fail(new TypeError(GENERATOR_HANDLER));
       return later(0);

@@ -188,7 +188,7 @@ describe("produce", { concurrency: true }, () => {
 
   test("what JSON would change is a TypeError", async (t) => {
     const spy = new Spy(t);
-    const lost = [new Map(), new Set(), new Blob([]), Promise.resolve(), new Error(), new Date(NaN), NaN, 1n, () => {}];
+    const lost = [new Map(), new Set(), new Blob([]), Promise.resolve(), new Error(), new Date(NaN), NaN, () => {}];
     const records = [
       ...lost.flatMap((value) => [{ value }, { value: { nested: [value] } }, { key: value, value: 1 }]),
       { key: "a" },

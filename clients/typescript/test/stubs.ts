@@ -15,6 +15,8 @@ export const stubs: Producer[] = [
 export async function callsKeepTheirTypes(client: Client) {
   const one = await client.produce("a", { value: 1 });
   const several = await client.produce("a", [{ value: 1 }]);
+  await client.work("a", (message) => client.produce("b", message));
+  await client.consume("a", (record) => client.produce("b", record), { group: "a" });
   // @ts-expect-error: the value is missing
   await client.produce("a", { key: "a" });
   // @ts-expect-error: the field is `delay_ms`

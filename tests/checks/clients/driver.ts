@@ -21,11 +21,12 @@ const topics = pattern ? { pattern } : name;
 const TICK_MS = 100;
 
 function show(value: unknown) {
-  console.log(
-    JSON.stringify(value, (_, other) =>
-      other instanceof SluiceError ? { code: other.code } : other instanceof Uint8Array ? { bytes: [...other] } : other,
-    ),
-  );
+  const plain = (_: string, other: unknown) => {
+    if (other instanceof SluiceError) return { code: other.code };
+    if (other instanceof Uint8Array) return { bytes: [...other] };
+    return typeof other === "bigint" ? `${other}` : other;
+  };
+  console.log(JSON.stringify(value, plain));
 }
 
 function showFailure(error: unknown) {

@@ -413,6 +413,18 @@ def transform(stage):
     )
 
 
+def copy(stage):
+    """`transform` passes on the texts that parsing would change."""
+    topic = stage.topic
+    values = ["null", None, '{"b": 2.50, "1": [-0, 1e2]}', "0.1234567890123456789"]
+    records = [{"key": "a", "value": value} for value in values]
+    stage.ask("POST", f"/api/topics/{topic}/produce?value_format=string", {"records": records})
+    program = stage.call("transform", topic, group=topic, auto_offset_reset="earliest")
+    stage.wait("the output is readable", lambda: len(stage.read(f"{topic}-out")) >= len(values))
+    program.stop(signal.SIGTERM)
+    stage.expect("output", [record["value"] for record in stage.read(f"{topic}-out", "&value_format=string")], values)
+
+
 def stream(stage):
     binary = {"bytes": [255, 0]}
     odd = [
@@ -456,6 +468,7 @@ ALL = [
     producer,
     bad_record,
     stream,
+    copy,
     exactly_once,
     hidden_generator,
     without_server,

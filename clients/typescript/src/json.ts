@@ -1,0 +1,99 @@
+/** Reads and writes JSON without the changes that `JSON.parse` and `JSON.stringify` make to numbers. */
+
+import type { Json } from "./types.js";
+
+/** Matches every text that has an integer beyond 2^53, and few others. */
+const LONG_INTEGER = /(?:^|[-:,[\s])\d{16,}(?:$|[,\]}\s])/;
+const INTEGER = /^-?\d+$/;
+const SEPARATORS = " \t\r\n,:";
+const ENDS_OF_LITERAL = " \t\r\n,]}";
+
+export type Replacer = (this: Json, name: string, value: unknown) => unknown;
+
+/** A JSON text that `stringify` writes as it is. */
+export class RawJson {
+  constructor(readonly text: string) {}
+}
+
+let randomPlaceholder: string | undefined;
+
+/** A string that no record has. workerd allows no random values while it loads a module. */
+function placeholder(): string {
+  randomPlaceholder ??= crypto.getRandomValues(new Uint32Array(4)).join("-");
+  return randomPlaceholder;
+}
+
+export const mayHaveLongInteger = (text: string) => LONG_INTEGER.test(text);
+
+/** Like `JSON.parse`, but an integer beyond 2^53 is a `bigint`. The text must be valid. */
+export function parse(text: string): Json {
+  if (!mayHaveLongInteger(text)) return JSON.parse(text);
+  const prefix = placeholder();
+  let marked = "";
+  let copied = 0;
+  for (let start = 0; start < text.length; ) {
+    const end = endOfToken(text, start);
+    const token = text.slice(start, end);
+    if (INTEGER.test(token) && !Number.isSafeInteger(Number(token))) {
+      marked += `${text.slice(copied, start)}"${prefix}${token}"`;
+      copied = end;
+    }
+    start = end;
+  }
+  if (!marked) return JSON.parse(text);
+  return JSON.parse(marked + text.slice(copied), (_, value) =>
+    typeof value === "string" && value.startsWith(prefix) ? BigInt(value.slice(prefix.length)) : value,
+  );
+}
+
+/** Like `JSON.stringify`, but it also writes a `bigint` and a `RawJson`. `replacer` gets all other values. */
+export function stringify(value: unknown, replacer?: Replacer): string {
+  const texts: string[] = [];
+  const json = JSON.stringify(value, function (name, each) {
+    if (typeof each === "bigint") texts.push(`${each}`);
+    else if (each instanceof RawJson) texts.push(each.text);
+    else return replacer ? replacer.call(this, name, each) : each;
+    return placeholder();
+  });
+  let next = 0;
+  return texts.length ? json.replaceAll(`"${placeholder()}"`, () => texts[next++] as string) : json;
+}
+
+/** Returns the texts of the items of a valid array, or of the names and values of an object in turn. */
+export function itemsOf(text: string): string[] {
+  const items: string[] = [];
+  let depth = 0;
+  let itemStart = 0;
+  for (let start = 0; start < text.length; ) {
+    const first = text.charAt(start);
+    const end = endOfToken(text, start);
+    if (depth === 1) itemStart = start;
+    if (first === "{" || first === "[") {
+      depth++;
+    } else {
+      if (first === "}" || first === "]") depth--;
+      if (depth === 1 && !SEPARATORS.includes(first)) items.push(text.slice(itemStart, end));
+    }
+    start = end;
+  }
+  return items;
+}
+
+/** Returns the text of a member of a valid object. Its name must have no escapes. */
+export function memberOf(text: string, name: string): string {
+  const items = itemsOf(text);
+  return items.find((_, index) => index % 2 === 1 && items[index - 1] === `"${name}"`) ?? "null";
+}
+
+/** A token is a string, a number, a word, or any other single character. */
+function endOfToken(text: string, start: number): number {
+  const first = text.charAt(start);
+  let end = start + 1;
+  if (first === '"') {
+    while (end < text.length && text[end] !== '"') end += text[end] === "\\" ? 2 : 1;
+    return end + 1;
+  }
+  if (SEPARATORS.includes(first) || "[]{}".includes(first)) return end;
+  while (end < text.length && !ENDS_OF_LITERAL.includes(text.charAt(end))) end++;
+  return end;
+}

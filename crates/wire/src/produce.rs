@@ -189,7 +189,7 @@ pub struct ProduceOutcome {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub offsets: Option<Vec<ProducedRecord>>,
-    /// The cause, as a sentence, if the status is `failed`.
+    /// The cause, as a sentence, if the status is `failed` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub error: Option<String>,
@@ -205,12 +205,13 @@ pub struct ProduceOutcome {
 pub struct ApiAsyncRequestId(pub String);
 
 /// The status of a request. `pending`: Kafka has not yet reported the result of every record;
-/// `completed`: at least one record was written; `failed`: no record was written, or the outcome is
-/// unknown.
+/// `completed`: at least one record was written; `failed`: no record was written; `unknown`: records
+/// may have been written, but none is known to be.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProduceStatus {
     Pending,
     Completed,
     Failed,
+    Unknown,
 }

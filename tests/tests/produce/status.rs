@@ -4,10 +4,12 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::fault_proxy::Direction;
+use sluice_tests::kafka::ProduceResponseData;
 use sluice_tests::ports::ReservedPort;
 use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestKafka, TestNode, eventually, unique};
 
 use crate::produce::{DEADLINE, create_topic, entries, error_codes, read_all, shared_topic};
+use crate::transactions::node_behind_proxy;
 
 const ASYNC: (&str, &str) = ("async", "true");
 
@@ -169,20 +171,43 @@ async fn a_request_is_pending_while_kafka_is_frozen_and_results_have_a_limit() {
 }
 
 #[tokio::test]
-async fn a_request_that_was_taken_is_written_before_the_node_stops() {
+async fn a_request_that_was_taken_is_written_before_the_node_stops_and_never_called_failed() {
     let kafka = TestKafka::shared().await;
     let node = TestNode::builder().kafka(kafka).start().await;
     let client = node.client();
     let topic = create_topic(kafka, 1).await;
     let records: Vec<Value> = (0..5_000).map(|n| json!({"value": n})).collect();
     let body = json!({"records": records});
+    let mut ids = Vec::new();
     for _ in 0..3 {
-        client.produce(&topic, &[ASYNC], &body).await.expect(202);
+        let taken = client.produce(&topic, &[ASYNC], &body).await.expect(202);
+        ids.push(taken.str_field("requestId").to_owned());
     }
     node.sigterm();
-    let status = node.wait_exit(DEADLINE).await.unwrap();
-    assert_eq!(status.code(), Some(0), "{}", node.log());
+    let exit = node.wait_exit(DEADLINE).await.unwrap();
+    assert_eq!(exit.code(), Some(0), "{}", node.log());
     assert_eq!(read_all(kafka, &topic).await.len(), 15_000);
+    node.restart().await.unwrap();
+    for id in &ids {
+        let reported = status(&node.client(), id).await.expect(200);
+        assert_eq!(reported["status"], "unknown");
+    }
+}
+
+#[tokio::test]
+async fn a_request_whose_records_may_be_written_is_not_called_failed() {
+    let kafka = TestKafka::shared().await;
+    let (node, proxy) = node_behind_proxy().await;
+    let client = node.client();
+    let topic = create_topic(kafka, 1).await;
+    proxy.rewrite(|response: &mut ProduceResponseData| {
+        response.responses[0].partition_responses[0].base_offset = -1;
+    });
+    let taken = client.produce(&topic, &[ASYNC], three_records()).await;
+    let reported = wait_until_ended(&client, taken.expect(202).str_field("requestId")).await;
+    assert_eq!(reported["status"], "unknown");
+    assert_eq!(error_codes(&reported), [Some("outcome_unknown"); 3]);
+    assert_eq!(read_all(kafka, &topic).await.len(), 3);
 }
 
 /// Starts three nodes. Also returns the ports on which they reach each other.
@@ -247,7 +272,7 @@ async fn any_node_returns_the_status_of_a_request_and_reports_the_loss_of_its_no
             None
         });
         let reported = reported.await;
-        assert_eq!(reported["status"], "failed");
+        assert_eq!(reported["status"], "unknown");
         assert!(
             reported.str_field("error").contains("unknown"),
             "{}",
@@ -267,7 +292,7 @@ async fn any_node_returns_the_status_of_a_request_and_reports_the_loss_of_its_no
     .await;
     for node in &nodes {
         let reported = status(&node.client(), &ids[0]).await.expect(200);
-        assert_eq!(reported["status"], "failed");
+        assert_eq!(reported["status"], "unknown");
     }
     assert_eq!(
         wait_until_ended(&client, &ids[1]).await["status"],

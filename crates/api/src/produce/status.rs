@@ -17,9 +17,8 @@ operation! {
     ///
     /// Any node can serve this, for the principal that sent the request. The result is kept for 30
     /// minutes after the request has ended; then the response is 404 `request_not_found`. If the
-    /// node that accepted the request is lost or has restarted, `status` is `failed`, and `error`
-    /// says that the outcome is unknown. If that node cannot be reached but may still be running,
-    /// the response is 503 `owner_unavailable`.
+    /// node that accepted the request is lost or has restarted, `status` is `unknown`. If that node
+    /// cannot be reached but may still be running, the response is 503 `owner_unavailable`.
     STATUS: GET "/api/produce/status/{requestId}" => serve_routed(status),
     errors: &[&[RequestNotFound, NoQuorum, OwnerUnavailable, KafkaTimeout]],
     openapi: {
@@ -128,7 +127,7 @@ fn lost_request(id: &LocalId) -> ProduceOutcome {
     ProduceOutcome {
         failed: None,
         request_id: ApiAsyncRequestId(id.to_text()),
-        status: ProduceStatus::Failed,
+        status: ProduceStatus::Unknown,
         offsets: Some(Vec::new()),
         error: Some(error.to_owned()),
     }
@@ -150,7 +149,13 @@ fn outcome_of(id: &LocalId, status: &RequestStatus) -> ProduceOutcome {
         response.failed = NonZeroUsize::new(errors.len());
         response.offsets = Some(outcomes.iter().map(|o| produced_record(o, topic)).collect());
         if errors.len() == outcomes.len() {
-            response.status = ProduceStatus::Failed;
+            let may_be_written =
+                |error: &&RecordError| matches!(error, RecordError::OutcomeUnknown(_));
+            response.status = if errors.iter().any(may_be_written) {
+                ProduceStatus::Unknown
+            } else {
+                ProduceStatus::Failed
+            };
             response.error = Some(all_records_failed(&errors, topic).detail.into_owned());
         }
     }

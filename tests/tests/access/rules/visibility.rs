@@ -86,7 +86,7 @@ async fn every_principal_gets_the_same_response_about_a_request_whose_node_was_l
         response.expect(200).json
     };
     let lost = status("billing").await;
-    assert_eq!(lost["status"], "failed");
+    assert_eq!(lost["status"], "unknown");
     assert_eq!(status("twin").await, lost);
 }
 

@@ -21,11 +21,16 @@ x-node: &node
       condition: service_completed_successfully
   environment: &environment
     SLUICE_KAFKA__BOOTSTRAP_SERVERS: kafka:9092
-    SLUICE_HTTP__BIND: 0.0.0.0:8080
+    # Replace this by SLUICE_ACCESS__FILE before you publish a port to other machines.
+    SLUICE_ACCESS__OPEN: "true"
+    # The name under which other containers reach the API.
+    SLUICE_HTTP__ALLOWED_HOSTS: balancer
     # The balancer has an address in one of the private ranges.
     SLUICE_HTTP__TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
     SLUICE_ADMIN__BIND: 0.0.0.0:9091
-    # Lets the console show and write records.
+    # The names under which Prometheus scrapes the nodes.
+    SLUICE_ADMIN__ALLOWED_HOSTS: sluice-0,sluice-1,sluice-2
+    # Opens the console, and lets it show and write records.
     SLUICE_ADMIN__ANYONE_USES_RECORDS: "true"
     SLUICE_CLUSTER__BIND: 0.0.0.0:7070
     SLUICE_CLUSTER__PEERS: sluice-0:7070,sluice-1:7070,sluice-2:7070

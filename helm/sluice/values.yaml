@@ -90,10 +90,14 @@ cluster:
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
-# Access control: who may read and write what (docs/operate/security.md). Set at most one of the first three.
-# Without them, everybody who reaches a node can do everything. A change of the rules restarts no node:
+# Access control: who may read and write what (docs/operate/security.md). You must set one of `rules`,
+# `existingSecret` and `existingConfigMap`, or else `open`. A change of the rules restarts no node:
 # Kubernetes updates the file in the pods within about a minute.
 access:
+  # Without an access file: lets every pod, and everybody behind an Ingress or LoadBalancer, read and write
+  # all that Sluice can. The nodes accept the names of the Service, `ingress.hosts`, `httpRoute.hostnames` and
+  # `config.http.allowed_hosts`. The console also needs `config.admin.open`.
+  open: false
   # The text of the access file. It contains hashes of API keys, but never the keys.
   rules: ""
   # An existing Secret or ConfigMap with the access file.
@@ -138,6 +142,7 @@ tls:
 # sets itself.
 config:
   http: {}
+  admin: {}
   # {file: stdout} turns on the audit log: who did what, and whether it was allowed.
   audit: {}
   cluster: {}

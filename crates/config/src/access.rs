@@ -9,9 +9,11 @@ section! {
     /// Access control: see [security](../operate/security.md).
     ["access"]
     pub struct AccessSettings {
-        /// The access file, which says who may do what. Changes apply within 10 s. Without it,
-        /// anyone who can connect can read and write everything that this node can.
+        /// The access file, which says who may do what. Changes apply within 10 s.
         pub file: Option<PathBuf> = file().optional("/etc/sluice/access.toml"),
+        /// Whether other machines can use the client port without an access file. Anyone who can connect
+        /// can then read and write everything that this node can.
+        pub open: bool = boolean().default(false),
         /// Whether clients can create and delete topics while no access rules are enforced.
         pub anyone_manages_topics: bool = boolean().default(false),
     }

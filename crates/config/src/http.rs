@@ -1,24 +1,33 @@
 //! Defines `[http]`: the port for clients.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
 use toml::Value;
 
+use crate::AccessSettings;
 use crate::key::Kind;
-use crate::section::section;
+use crate::section::{SectionParser, section};
 use crate::value::{boolean, duration, host_names, list, trimmed};
+
+const DEFAULT_PORT: u16 = 8080;
 
 section! {
     /// The port for clients.
     ["http"]
     pub struct HttpSettings {
-        /// Port 0 selects a free port.
-        pub bind: Vec<SocketAddr> = addresses().default(vec!["0.0.0.0:8080"]),
-        /// If set, the port accepts only these names, `localhost` and IP addresses. This prevents
-        /// DNS rebinding.
+        /// Addresses beyond loopback need `access.file` or `access.open`. Port 0 selects a free port.
+        pub bind: Vec<SocketAddr> = addresses()
+            .computed(
+                "`127.0.0.1:8080`, or `0.0.0.0:8080` with `access.file` or `access.open`",
+                vec!["0.0.0.0:8080"],
+            )
+            .or_empty(),
+        /// The names under which clients use the port, besides `localhost` and IP addresses. `*.example`
+        /// stands for all names below `example`. Refusing other names prevents DNS rebinding. With an
+        /// access file, an empty list accepts all names.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
         /// Whether this port serves the console too, in which each principal sees only its own groups,
         /// sessions and queues. It needs enforced access rules.
@@ -34,6 +43,32 @@ section! {
         pub trusted_proxies: Vec<IpNet> =
             list("IP addresses or ranges of them", network).such_as("10.0.0.0/8").default_empty(),
     }
+}
+
+/// Keeps the port on this machine until the operator has decided who may use it.
+pub(crate) fn parse(section: &mut SectionParser<'_>, access: &AccessSettings) -> HttpSettings {
+    let mut settings = HttpSettings::read(section);
+    let serves_others = access.file.is_some() || access.open;
+    if settings.bind.is_empty() {
+        let host = if serves_others {
+            Ipv4Addr::UNSPECIFIED
+        } else {
+            Ipv4Addr::LOCALHOST
+        };
+        settings.bind.push((host, DEFAULT_PORT).into());
+    }
+    let exposed = settings.bind.iter().find(|it| !it.ip().is_loopback());
+    if let Some(address) = exposed.filter(|_| !serves_others) {
+        section.add_error(
+            "bind",
+            format!(
+                "other machines can reach {address}, so decide who may use it: set access.file \
+                 (SLUICE_ACCESS__FILE) to your access rules, or access.open = true \
+                 (SLUICE_ACCESS__OPEN) to let anyone read and write all that this node can"
+            ),
+        );
+    }
+    settings
 }
 
 fn addresses() -> Kind<Vec<SocketAddr>> {

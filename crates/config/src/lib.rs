@@ -199,10 +199,11 @@ impl Config {
         };
         let limits = parser.parse(LimitSettings::SECTION, limits::parse);
         let (kafka, defaults) = parser.parse(KafkaSettings::SECTION, kafka::parse);
+        let access = parser.parse(AccessSettings::SECTION, AccessSettings::read);
         let config = Self {
-            http: parser.parse(HttpSettings::SECTION, HttpSettings::read),
+            http: parser.parse(HttpSettings::SECTION, |it| http::parse(it, &access)),
             cors: parser.parse(CorsSettings::SECTION, CorsSettings::read),
-            access: parser.parse(AccessSettings::SECTION, AccessSettings::read),
+            access,
             audit: parser.parse(AuditSettings::SECTION, AuditSettings::read),
             admin: parser.parse(AdminSettings::SECTION, AdminSettings::read),
             cluster: parser.parse(ClusterSettings::SECTION, |section| {

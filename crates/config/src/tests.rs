@@ -30,10 +30,25 @@ const KAFKA: (&str, &str) = ("KAFKA_BOOTSTRAP_SERVERS", "kafka-0:9092,kafka-1:90
 fn bootstrap_servers_alone_are_a_valid_configuration() {
     let config = parse("", &[KAFKA]).unwrap();
     assert_eq!(config.kafka.bootstrap_list(), "kafka-0:9092,kafka-1:9092");
-    assert_eq!(config.http.bind, ["0.0.0.0:8080".parse().unwrap()]);
+    assert_eq!(config.http.bind, ["127.0.0.1:8080".parse().unwrap()]);
     assert_eq!(config.admin.bind, "127.0.0.1:9091".parse().unwrap());
     assert_eq!(config.limits.sessions_per_node.get(), 2_000);
     assert_eq!(config.drain.timeout, Duration::from_secs(25));
+}
+
+#[test]
+fn other_machines_reach_the_client_port_only_after_a_choice() {
+    for addresses in ["0.0.0.0:8080", "[::]:8080", "127.0.0.1:1, 192.0.2.1:8080"] {
+        let bind = ("SLUICE_HTTP__BIND", addresses);
+        let refused = format!("{:?}", parse("", &[KAFKA, bind]).unwrap_err());
+        for wanted in ["http.bind", "access.file", "access.open = true"] {
+            assert!(refused.contains(wanted), "{wanted} is missing: {refused}");
+        }
+    }
+    for choice in ["[access]\nopen = true", "[access]\nfile = 'access.toml'"] {
+        let config = parse(choice, &[KAFKA]).unwrap();
+        assert_eq!(config.http.bind, ["0.0.0.0:8080".parse().unwrap()]);
+    }
 }
 
 #[test]

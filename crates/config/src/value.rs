@@ -148,7 +148,8 @@ fn parse_list<T>(value: &Value, item: impl Fn(&Value) -> Option<T>) -> Option<Ve
 fn host_name(value: &Value) -> Option<String> {
     let name = value.as_str()?.trim().to_ascii_lowercase();
     let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    (!name.is_empty() && name.chars().all(is_legal)).then_some(name)
+    let fixed = name.strip_prefix("*.").unwrap_or(&name);
+    (!fixed.is_empty() && fixed.chars().all(is_legal)).then_some(name)
 }
 
 /// A host name or IP address with a port, like Kafka's bootstrap servers: `broker-0:9092`,

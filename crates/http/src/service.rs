@@ -217,7 +217,9 @@ impl PortService {
         let dialect = received.path.dialect;
         let problem_reply = |problem| problem_reply(problem, dialect);
         let rules = state.browser_rules.of(port);
-        let checked = rules.check(http.method(), http.headers());
+        let mut routes = received.path.routes.iter();
+        let is_public = routes.all(|route| route.access == RouteAccess::Public);
+        let checked = rules.check(http.method(), http.headers(), is_public);
         if let Some(preflight_response) = checked.map_err(problem_reply)? {
             return Ok(preflight_response);
         }

@@ -59,6 +59,28 @@
 {{- toJson (merge dict .Values.kafka.properties $properties) -}}
 {{- end -}}
 
+{{/* The host names that the client port accepts without access control, as JSON. */}}
+{{- define "sluice.clientHosts" -}}
+{{- $values := .Values -}}
+{{- $service := include "sluice.fullname" . -}}
+{{- $inNamespace := printf "%s.%s" $service .Release.Namespace -}}
+{{- $hosts := list $service $inNamespace (printf "%s.svc" $inNamespace) (printf "%s.svc.%s" $inNamespace $values.cluster.domain) -}}
+{{- if $values.ingress.enabled -}}
+{{- $hosts = concat $hosts $values.ingress.hosts -}}
+{{- end -}}
+{{- if $values.httpRoute.enabled -}}
+{{- $hosts = concat $hosts $values.httpRoute.hostnames -}}
+{{- end -}}
+{{- concat $hosts (dig "http" "allowed_hosts" (list) $values.config) | uniq | toJson -}}
+{{- end -}}
+
+{{/* The same for the admin port: the names of the pods. */}}
+{{- define "sluice.adminHosts" -}}
+{{- $short := printf "*.%s.%s.svc" (include "sluice.internalName" .) .Release.Namespace -}}
+{{- $hosts := list $short (printf "*.%s" (include "sluice.domain" .)) -}}
+{{- concat $hosts (dig "admin" "allowed_hosts" (list) .Values.config) | uniq | toJson -}}
+{{- end -}}
+
 {{- define "sluice.config" -}}
 {{- $values := .Values -}}
 {{- $address := $values.bindAddress -}}
@@ -104,6 +126,11 @@
 {{- $access := dict -}}
 {{- if include "sluice.hasAccessFile" . -}}
 {{- $_ := set $access "file" "/etc/sluice/access/access.toml" -}}
+{{- end -}}
+{{- if $values.access.open -}}
+{{- $_ := set $access "open" true -}}
+{{- $_ := set $http "allowed_hosts" (include "sluice.clientHosts" . | fromJsonArray) -}}
+{{- $_ := set $admin "allowed_hosts" (include "sluice.adminHosts" . | fromJsonArray) -}}
 {{- end -}}
 {{- $push := dict -}}
 {{- if $values.push.existingSecret -}}

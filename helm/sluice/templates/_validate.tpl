@@ -188,6 +188,9 @@ explanation. All errors are reported together, one sentence each.
 {{- if gt (len (compact (list .rules .existingSecret .existingConfigMap))) 1 -}}
 {{- $wrong = append $wrong "access.rules, access.existingSecret and access.existingConfigMap exclude each other: set only one of them" -}}
 {{- end -}}
+{{- if not (or .open (include "sluice.hasAccessFile" $)) -}}
+{{- $wrong = append $wrong "access is empty, so decide who may use Sluice: give an access file in access.rules, access.existingSecret or access.existingConfigMap, or set access.open=true to let everybody who can connect read and write all that Sluice can" -}}
+{{- end -}}
 {{- if regexMatch "sluice_[A-Za-z0-9_-]{43}" .rules -}}
 {{- $wrong = append $wrong "access.rules has an API key, which would be readable in a ConfigMap: create a new key with `sluice key new`, and put only its hash into the rules" -}}
 {{- end -}}
@@ -341,6 +344,7 @@ sentences as JSON. Kubernetes would use the last of two, or refuse the pod.
   "SLUICE_HTTP__BIND" "bindAddress and ports.client"
   "SLUICE_ADMIN__BIND" "bindAddress and ports.admin"
   "SLUICE_ACCESS__FILE" "access"
+  "SLUICE_ACCESS__OPEN" "access.open"
   "SLUICE_CLUSTER__BIND" "bindAddress and ports.internal"
   "SLUICE_CLUSTER__PEERS" "replicas and cluster.contacts"
   "SLUICE_CLUSTER__ID" "cluster.id"

@@ -4,11 +4,24 @@ release: {name: proxy, namespace: shop}
 capabilities: {majorVersion: "1", minorVersion: "34"}
 templates: [access.yaml, configmap.yaml, statefulset.yaml, servicemonitor.yaml, podmonitor.yaml]
 tests:
-  - it: is off by default
+  - it: lists the names of the release if it is open
+    set:
+      ingress: {enabled: true, hosts: [kafka.example]}
+      config.http.allowed_hosts: [other.example]
     asserts:
       - hasDocuments: {count: 0}
         template: access.yaml
-      - notMatchRegex: {path: 'data["sluice.toml"]', pattern: '\[access\]'}
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: '\[access\]\nopen = true'}
+        template: configmap.yaml
+      - matchRegex:
+          path: 'data["sluice.toml"]'
+          pattern: 'allowed_hosts = \["proxy-sluice", "proxy-sluice.shop", "proxy-sluice.shop.svc", "proxy-sluice.shop.svc.cluster.local", "kafka.example", "other.example"\]'
+        template: configmap.yaml
+
+  - it: accepts every name with rules alone
+    set: {access: {open: false, existingSecret: rules}}
+    asserts:
+      - notMatchRegex: {path: 'data["sluice.toml"]', pattern: 'allowed_hosts|open = '}
         template: configmap.yaml
 
   - it: takes the rules from the values

@@ -16,6 +16,10 @@ tests:
     set: {config.cluster.data_dir: /tmp}
     asserts:
       - failedTemplate: {errorPattern: "additional properties 'data_dir' not allowed"}
+  - it: refuses a release that does not say who may use it
+    set: {access.open: false}
+    asserts:
+      - failedTemplate: {errorPattern: "decide who may use Sluice.*access.rules.*access.open=true"}
   - it: refuses 0 nodes
     set: {replicas: 0}
     asserts:

@@ -161,21 +161,15 @@ pub(super) fn log_listening(
         }
     }
     let clients = "can read and write every topic that this node can";
-    let operators = "can list and move sessions";
-    if http
-        .iter()
-        .chain([&admin])
-        .all(|address| address.ip().is_loopback())
-    {
+    if http.iter().all(|address| address.ip().is_loopback()) {
         tracing::info!(
             clients,
-            operators,
+            for_other_machines = "set access.file, or access.open = true",
             "no access control: anyone who connects is trusted"
         );
     } else {
         tracing::warn!(
             clients,
-            operators,
             remedy = "set access.file, or listen only on 127.0.0.1",
             "no access control: anyone who connects is trusted"
         );

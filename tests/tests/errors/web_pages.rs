@@ -3,7 +3,7 @@
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{ApiClient, ApiResult, TestKafka, TestNode};
+use sluice_tests::{AccessFile, ApiClient, ApiResult, TestKafka, TestNode};
 
 use super::{node, topic};
 
@@ -205,59 +205,51 @@ async fn a_configured_origin_has_the_whole_api() {
 }
 
 #[tokio::test]
-async fn a_private_port_responds_only_to_names_that_nobody_else_can_have() {
-    let kafka = TestKafka::shared().await;
+async fn without_access_control_both_ports_respond_only_to_names_that_nobody_else_can_have() {
     let node = TestNode::builder()
-        .kafka(kafka)
-        .env("SLUICE_ADMIN__ALLOWED_HOSTS", "admin.example")
-        .start()
-        .await;
-    let admin = node.admin();
-    for host in [
-        "localhost:9091",
-        "LOCALHOST",
-        "10.1.2.3:9091",
-        "[::1]:9091",
-        "[::1]",
-        "Admin.example:1",
-    ] {
-        send(&admin, Method::GET, "/metrics", &[("host", host)])
-            .await
-            .expect(200);
-    }
-    for host in [
-        "other.example:9091",
-        "localhost.other.example",
-        "10.1.2.3.other.example",
-        ":1",
-    ] {
-        let refused = send(&admin, Method::GET, "/metrics", &[("host", host)]).await;
-        refused.expect_problem(403, "host_not_allowed");
-        // Clients use the other port under any name, because load balancers keep it.
-        send(&node.client(), Method::GET, "/livez", &[("host", host)])
-            .await
-            .expect(200);
-    }
-
-    // Prometheus and probes reach a port that is open to others under any name.
-    let open = TestNode::builder()
-        .kafka(kafka)
+        .kafka(TestKafka::shared().await)
         .env("SLUICE_ADMIN__BIND", "0.0.0.0:0")
-        .env("SLUICE_HTTP__ALLOWED_HOSTS", "sluice.example")
+        .env(
+            "SLUICE_ADMIN__ALLOWED_HOSTS",
+            "admin.example,*.pods.example",
+        )
         .start()
         .await;
-    let pod = [("host", "sluice-0.sluice:9091")];
-    send(&open.admin(), Method::GET, "/metrics", &pod)
-        .await
-        .expect(200);
-    send(
-        &open.client(),
-        Method::GET,
-        "/livez",
-        &[("host", "sluice.example")],
-    )
-    .await
-    .expect(200);
-    let refused = send(&open.client(), Method::GET, "/livez", &pod).await;
-    refused.expect_problem(403, "host_not_allowed");
+    let ports = [(node.admin(), "/metrics"), (node.client(), "/api/whoami")];
+    let get = async |(client, path): &(ApiClient, &str), host: &str| {
+        send(client, Method::GET, path, &[("host", host)]).await
+    };
+    for port in &ports {
+        for host in ["localhost:1", "LOCALHOST", "10.1.2.3:1", "[::1]:1", "[::1]"] {
+            get(port, host).await.expect(200);
+        }
+        for host in [
+            "other.example:9091",
+            "localhost.other.example",
+            "10.1.2.3.other.example",
+            "otherpods.example",
+            ":1",
+        ] {
+            let refused = get(port, host).await;
+            refused.expect_problem(403, "host_not_allowed");
+            // Load balancers probe a node under its own name.
+            get(&(port.0.clone(), "/livez"), host).await.expect(200);
+        }
+    }
+    for host in ["Admin.example:1", "admin.example.", "a.pods.example"] {
+        get(&ports[0], host).await.expect(200);
+        let refused = get(&ports[1], host).await;
+        refused.expect_problem(403, "host_not_allowed");
+    }
+}
+
+#[tokio::test]
+async fn with_access_control_the_client_port_responds_to_any_name() {
+    let access = AccessFile::create(&["shop"], "[role.shop]").unwrap();
+    let node = TestNode::builder().bootstrap("127.0.0.1:1");
+    let node = node.access(&access).start().await;
+    let client = access.client("shop", &node.client());
+    let host = [("host", "other.example")];
+    let response = send(&client, Method::GET, "/api/whoami", &host).await;
+    response.expect(200);
 }

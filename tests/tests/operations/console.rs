@@ -412,14 +412,16 @@ async fn the_demo_has_sessions_and_groups_to_look_at() {
 }
 
 #[tokio::test]
-async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configured() {
+async fn an_admin_port_that_others_reach_serves_only_metrics_unless_more_is_configured() {
     let kafka = TestKafka::shared().await;
     let topic = topic(1).await;
-    for (is_configured, status) in [(false, 403), (true, 200)] {
+    for (is_open, has_records) in [(false, false), (true, false), (false, true)] {
+        let status = if has_records { 200 } else { 403 };
         let node = TestNode::builder()
             .kafka(kafka)
             .env("SLUICE_ADMIN__BIND", "0.0.0.0:0")
-            .env("SLUICE_ADMIN__ANYONE_USES_RECORDS", is_configured)
+            .env("SLUICE_ADMIN__OPEN", is_open)
+            .env("SLUICE_ADMIN__ANYONE_USES_RECORDS", has_records)
             .start()
             .await;
         let admin = node.admin();
@@ -435,7 +437,19 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
         let offsets = json!({"offsets": {&topic: {"0": 1}}, "create": true});
         let response = admin.call(Method::POST, &reset, offsets).await;
         response.expect(status);
-        admin.call(Method::GET, "/api/whoami", ()).await.expect(200);
+        for path in ["/api/whoami", "/metrics", "/livez"] {
+            admin.call(Method::GET, path, ()).await.expect(200);
+        }
+        let listed = admin.call(Method::GET, "/api/consumers", ()).await;
+        let drained = admin.post_node_action("nobody", "drain").await;
+        if is_open || has_records {
+            listed.expect(200);
+            drained.expect(404);
+        } else {
+            listed.expect_problem(403, "access_denied");
+            let refused = drained.expect_problem(403, "access_denied");
+            assert!(refused.text.contains("admin.open"), "{}", refused.text);
+        }
     }
 }
 

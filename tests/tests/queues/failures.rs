@@ -202,6 +202,7 @@ async fn an_admin_port_that_refuses_records_quotes_no_message() {
     let node = TestNode::builder()
         .kafka(topic.kafka())
         .env("SLUICE_ADMIN__BIND", "0.0.0.0:0")
+        .env("SLUICE_ADMIN__OPEN", true)
         .env("SLUICE_METRICS__LAG_INTERVAL", "1s")
         .start()
         .await;

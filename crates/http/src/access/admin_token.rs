@@ -12,7 +12,7 @@ use sluice_wire::admin::TOKEN_HEADER;
 use tempfile::NamedTempFile;
 use uuid::Uuid;
 
-/// A secret of this process, with which the admin port serves records as it does on a loopback
+/// A secret of this process, with which the admin port serves all that it does on a loopback
 /// address. It gives no right that enforced access rules deny.
 pub struct AdminToken(String);
 

@@ -2,7 +2,7 @@
 //! network of its user, so without this check every page could write to Kafka.
 //!
 //! ```text
-//! the host name is not accepted                 403 host_not_allowed
+//! a host name that the path does not accept     403 host_not_allowed
 //! not from a page, or from a page of this port  served
 //! a link that the user has followed             served
 //! a page in http.cors.allowed_origins           served, with CORS headers
@@ -23,7 +23,7 @@ use sluice_config::Config;
 
 use crate::error::{Code, Problem};
 use crate::reply::Reply;
-use crate::route::PortKind;
+use crate::route::{Entrance, PortKind};
 
 /// The header that tells whether a request comes from a page of the same origin or site as its URL.
 /// Browsers send this header over HTTPS and to their own machine.
@@ -45,9 +45,9 @@ const PREFLIGHT_MAX_AGE: &str = "7200";
 pub(crate) struct PortRules {
     client: BrowserRules,
     admin: BrowserRules,
-    /// Whether the admin port serves records while no access rules are enforced. Prometheus and
-    /// probes reach it, and it has neither the client port's certificates nor its host names.
-    pub(crate) has_admin_records: bool,
+    /// What the admin port is for a request without the admin token. Whoever scrapes the metrics
+    /// reaches it, and it has neither the client port's certificates nor its host names.
+    pub(crate) admin_entrance: Entrance,
 }
 
 /// The rules that say which web pages can use a port, and under which host names. Programs that are
@@ -71,18 +71,30 @@ impl PortRules {
             http, admin, cors, ..
         } = config;
         let is_admin_private = is_dev || admin.bind.ip().is_loopback();
+        // A page that has rebound its name has no credential.
+        let needs_no_credential = config.access.file.is_none();
+        let admin_entrance = if is_admin_private || admin.anyone_uses_records {
+            Entrance::TrustedAdminPort
+        } else if admin.open {
+            Entrance::OpenAdminPort
+        } else {
+            Entrance::ClosedAdminPort
+        };
         Self {
             client: BrowserRules {
-                host_names: host_names(&http.allowed_hosts, is_dev),
+                host_names: host_names(&http.allowed_hosts, is_dev || needs_no_credential),
                 allowed_origins: cors.allowed_origins.clone(),
                 allows_local_pages: is_dev,
             },
             admin: BrowserRules {
-                host_names: host_names(&admin.allowed_hosts, is_admin_private),
+                host_names: host_names(
+                    &admin.allowed_hosts,
+                    is_admin_private || needs_no_credential,
+                ),
                 allowed_origins: Vec::new(),
                 allows_local_pages: false,
             },
-            has_admin_records: is_admin_private || admin.anyone_uses_records,
+            admin_entrance,
         }
     }
 
@@ -95,19 +107,22 @@ impl PortRules {
 }
 
 /// Returns the accepted names; `None` if all are accepted.
-fn host_names(configured: &[String], is_private: bool) -> Option<Vec<String>> {
-    (is_private || !configured.is_empty()).then(|| configured.to_vec())
+fn host_names(configured: &[String], is_restricted: bool) -> Option<Vec<String>> {
+    (is_restricted || !configured.is_empty()).then(|| configured.to_vec())
 }
 
 impl BrowserRules {
     /// Checks a request against the rules for web pages and host names. Returns the response if it
     /// is only the question whether a page can send another request (CORS preflight).
+    ///
+    /// A public path is served under any name, because load balancers probe a node under its own.
     pub(crate) fn check(
         &self,
         method: &Method,
         headers: &HeaderMap,
+        is_public: bool,
     ) -> Result<Option<Reply>, Problem> {
-        if !self.accepts_host(headers) {
+        if !is_public && !self.accepts_host(headers) {
             return Err(host_not_allowed());
         }
         if is_same_origin(headers) || is_followed_link(method, headers) {
@@ -157,8 +172,12 @@ impl BrowserRules {
             return true;
         };
         let host = host.to_str().unwrap_or_default().to_ascii_lowercase();
-        let name = without_port(&host);
-        name == "localhost" || name.parse::<IpAddr>().is_ok() || names.iter().any(|n| n == name)
+        let name = without_port(&host).trim_end_matches('.');
+        let is_listed = |listed: &String| match listed.strip_prefix('*') {
+            Some(suffix) => name.ends_with(suffix),
+            None => name == listed,
+        };
+        name == "localhost" || name.parse::<IpAddr>().is_ok() || names.iter().any(is_listed)
     }
 }
 

@@ -27,25 +27,27 @@ pub enum Entrance {
     /// The admin port, if it is private or `admin.anyone_uses_records` is set, or if the request has the
     /// [`AdminToken`](crate::AdminToken).
     TrustedAdminPort,
-    /// The admin port otherwise.
-    ExposedAdminPort,
+    /// The admin port otherwise, with `admin.open`. Without enforced rules, it serves no records.
+    OpenAdminPort,
+    /// The admin port otherwise. Without enforced rules, it serves only metrics and probes.
+    ClosedAdminPort,
 }
 
 impl Entrance {
     pub(crate) fn of(port: PortKind, headers: &HeaderMap, state: &AppState) -> Self {
         if port == PortKind::Client {
             Self::ClientPort
-        } else if state.browser_rules.has_admin_records || state.admin_token.is_in(headers) {
+        } else if state.admin_token.is_in(headers) {
             Self::TrustedAdminPort
         } else {
-            Self::ExposedAdminPort
+            state.browser_rules.admin_entrance
         }
     }
 
     /// Returns whether the response can show records, or anything that is taken from them, such as keys.
     /// The caller also needs the right to read their topics.
     pub fn serves_records(self, caller: &Caller) -> bool {
-        self != Self::ExposedAdminPort || caller.has_enforced_rules()
+        matches!(self, Self::ClientPort | Self::TrustedAdminPort) || caller.has_enforced_rules()
     }
 }
 
@@ -152,6 +154,17 @@ impl Route {
             admin,
             ..RequiredRights::default()
         })?;
+        let is_closed = entrance == Entrance::ClosedAdminPort && !caller.has_enforced_rules();
+        let is_for_anyone = matches!(
+            self.access,
+            RouteAccess::Public
+                | RouteAccess::OwnIdentity
+                | RouteAccess::Admin(AdminRight::Metrics)
+        );
+        if is_closed && !is_for_anyone {
+            let detail = "Other machines can reach this admin port, so it serves only metrics and probes. The rest is for commands that can read admin.token_file (in Kubernetes: kubectl exec), or needs enforced access rules or admin.open.";
+            return Err(Problem::new(Code::AccessDenied, detail));
+        }
         let has_records = entrance.serves_records(caller);
         if is_for_console && !has_records && self.access != RouteAccess::OwnIdentity {
             let detail = "Other machines can reach this admin port, so it serves topics, records and repairs only to commands that can read admin.token_file (in Kubernetes: kubectl exec), with enforced access rules, or with admin.anyone_uses_records.";

@@ -178,6 +178,7 @@ async fn connections_that_are_no_requests_leave_nothing_in_the_log() {
     // These lines must be there before the lines are counted. "ready" follows only a failed probe.
     node.wait_for_log("no access control").await;
     node.wait_for_log(r#""message":"registered""#).await;
+    node.wait_for_log("raising the protocol version").await;
     if probes > 1 {
         node.wait_for_log(r#""message":"ready""#).await;
     }

@@ -13,6 +13,7 @@
 //! records.rs        writes and reads records
 //! segments.rs       reads the segment files of a broker
 //! groups.rs         consumer groups
+//! other_groups.rs   the groups of Kafka Streams, share consumers and Kafka Connect
 //! tools.rs          runs Kafka's command-line programs
 //! users.rs          users and their passwords
 //! acl.rs            the permissions of users
@@ -45,6 +46,7 @@ mod kafka;
 mod leaders;
 mod network_fault;
 mod node_without_kafka;
+mod other_groups;
 mod produce_frame;
 mod quotas;
 mod raw_produce;

@@ -11,9 +11,11 @@ use kacrab_protocol::generated::{
     DescribeAclsRequestData, DescribeAclsResponseData, DescribeConfigsRequestData,
     DescribeConfigsResponseData, DescribeProducersRequestData, DescribeProducersResponseData,
     ElectLeadersRequestData, ElectLeadersResponseData, ErrorCode,
-    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData,
-    ListOffsetsRequestData, ListOffsetsResponseData, MetadataRequestData, MetadataResponseData,
-    ProduceRequestData, ProduceResponseData,
+    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, JoinGroupRequestData,
+    JoinGroupResponseData, ListOffsetsRequestData, ListOffsetsResponseData, MetadataRequestData,
+    MetadataResponseData, ProduceRequestData, ProduceResponseData, ShareGroupHeartbeatRequestData,
+    ShareGroupHeartbeatResponseData, StreamsGroupHeartbeatRequestData,
+    StreamsGroupHeartbeatResponseData,
 };
 use kacrab_protocol::{KafkaString, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -76,6 +78,11 @@ raw_requests! {
     AlterPartitionReassignments 0: AlterPartitionReassignmentsRequestData -> AlterPartitionReassignmentsResponseData,
         |response| response.responses.iter().flat_map(|topic| &topic.partitions);
     ElectLeaders 2: ElectLeadersRequestData -> ElectLeadersResponseData, |response| [response];
+    JoinGroup 3: JoinGroupRequestData -> JoinGroupResponseData, |response| [response];
+    ShareGroupHeartbeat 1: ShareGroupHeartbeatRequestData -> ShareGroupHeartbeatResponseData,
+        |response| [response];
+    StreamsGroupHeartbeat 0: StreamsGroupHeartbeatRequestData -> StreamsGroupHeartbeatResponseData,
+        |response| [response];
     ListOffsets 4: ListOffsetsRequestData -> ListOffsetsResponseData,
         |response| response.topics.iter().flat_map(|topic| &topic.partitions);
     Metadata 12: MetadataRequestData -> MetadataResponseData, |response| &response.topics;

@@ -367,25 +367,23 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns the values of one setting in those topics for which Kafka shows it, with one request.
+    /// Returns the settings of those topics for which Kafka shows them, with one request.
     ///
     /// # Errors
     /// If Kafka does not respond in time.
-    pub async fn topic_config_values(
+    pub async fn configs_of_topics(
         &self,
         topics: &BTreeSet<TopicName>,
-        name: &'static str,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<BTreeMap<TopicName, BTreeMap<String, String>>, Error> {
         if self.kafka.config.has_embedded_broker || topics.is_empty() {
-            return Ok(Vec::new());
+            return Ok(BTreeMap::new());
         }
         let topics = Vec::from_iter(topics.iter().cloned());
         self.run(move |cluster, deadline| {
             let found = ffi::topic_configs(cluster.native(), &topics, deadline.remaining());
-            let shown = found.map_err(code_to_error)?.into_iter().flatten();
-            Ok(shown
-                .filter_map(|mut configs| configs.remove(name))
-                .collect())
+            let found = topics.into_iter().zip(found.map_err(code_to_error)?);
+            let shown = found.filter_map(|(topic, configs)| Some((topic, configs.ok()?)));
+            Ok(shown.collect())
         })
         .await
     }
@@ -488,7 +486,8 @@ impl Admin<'_> {
             let groups = groups.map_err(code_to_error)?.into_iter();
             let existing = groups.filter(|group| match group {
                 Ok(group) => group.state != "Dead",
-                Err(code) => *code != Code::GroupIdNotFound,
+                // librdkafka reports the second for a group with another protocol, such as Connect's.
+                Err(code) => !matches!(code, Code::GroupIdNotFound | Code::InvalidArgument),
             });
             existing.map(|group| group.map_err(code_to_error)).collect()
         })
@@ -505,6 +504,23 @@ impl Admin<'_> {
         group: GroupId,
         partitions: Option<Partitions>,
     ) -> Result<PartitionMap<(Offset, String)>, Error> {
+        let all = self.commits(group, partitions).await?;
+        let with_offset = all
+            .iter()
+            .filter_map(|(at, (offset, metadata))| Some((at, ((*offset)?, metadata.clone()))));
+        Ok(with_offset.collect())
+    }
+
+    /// Like [`committed`](Self::committed), but includes the partitions without an offset. They can
+    /// have metadata, see [`clear_offsets`](Self::clear_offsets).
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub async fn commits(
+        &self,
+        group: GroupId,
+        partitions: Option<Partitions>,
+    ) -> Result<PartitionMap<(Option<Offset>, String)>, Error> {
         match &partitions {
             None => self.require_real_broker("list the offsets of a group")?,
             Some(partitions) if partitions.is_empty() => return Ok(PartitionMap::new()),
@@ -523,9 +539,9 @@ impl Admin<'_> {
                 Err(Code::GroupIdNotFound) => Vec::new(),
                 listed => listed.map_err(code_to_error)?,
             };
-            let commits = listed.into_iter().filter_map(|listed| {
-                let offset = Offset::new(listed.offset).ok()?;
-                Some((listed.at, (offset, listed.metadata)))
+            let commits = listed.into_iter().map(|listed| {
+                let offset = Offset::new(listed.offset).ok();
+                (listed.at, (offset, listed.metadata))
             });
             Ok(commits.collect())
         })

@@ -1,10 +1,10 @@
-//! Asks Kafka what its ACLs allow a user, and who has a transaction open. librdkafka has no
-//! functions for this. The comments name the fields of the [protocol](https://kafka.apache.org/protocol).
+//! Sends the admin requests for which librdkafka has no functions, such as those about a user's ACLs
+//! and open transactions. The comments name the fields of the [protocol](https://kafka.apache.org/protocol).
 
 use std::collections::BTreeMap;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{Offset, TopicId, TopicName, TopicPartition};
+use sluice_types::{GroupId, Offset, Partitions, TopicId, TopicName, TopicPartition};
 
 use crate::Error;
 use crate::admin::{Admin, MetadataScope};
@@ -12,8 +12,10 @@ use crate::client::code_to_error;
 use crate::client::ffi::{Request, Response};
 
 const METADATA: i16 = 3;
+const OFFSET_COMMIT: i16 = 8;
 const FIND_COORDINATOR: i16 = 10;
 const HEARTBEAT: i16 = 12;
+const LIST_GROUPS: i16 = 16;
 const DELETE_TOPICS: i16 = 20;
 const END_TXN: i16 = 26;
 const DESCRIBE_CONFIGS: i16 = 32;
@@ -144,6 +146,87 @@ impl Admin<'_> {
         let request = request.text("sluice-permission-check");
         let error = self.call(None, request, Response::error).await?;
         Ok(error != Some(Code::GroupAuthorizationFailed))
+    }
+
+    async fn coordinator_of(&self, group: &GroupId) -> Result<i32, Error> {
+        let request = Request::new(FIND_COORDINATOR, 0).text(group.as_str());
+        self.call(None, request, |it| {
+            it.error()?.map_or(Ok(()), Err)?;
+            Ok(it.int(4)? as i32)
+        })
+        .await
+    }
+
+    /// Returns the protocol type of a group, such as `consumer`, `streams`, `share` or `connect`. It is
+    /// empty for a group that never had a member, and `None` if there is no such group.
+    ///
+    /// Only the list of groups has all types. Kafka describes a Streams or share group as `Dead`.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub async fn group_protocol_type(&self, group: &GroupId) -> Result<Option<String>, Error> {
+        let coordinator = self.coordinator_of(group).await?;
+        let group = group.clone();
+        self.call(Some(coordinator), Request::new(LIST_GROUPS, 0), move |it| {
+            it.error()?.map_or(Ok(()), Err)?;
+            for _group in 0..it.count()? {
+                let id = it.text()?;
+                let protocol_type = it.text()?;
+                if id == group.as_str() {
+                    return Ok(Some(protocol_type));
+                }
+            }
+            Ok(None)
+        })
+        .await
+    }
+
+    /// Commits the offset -1 with this metadata, for a group without members. Consumers and lag tools
+    /// take that for a partition without an offset.
+    ///
+    /// # Errors
+    /// [`Error::KafkaUnavailable`] and [`Error::KafkaTimeout`] only if another attempt can succeed.
+    pub async fn clear_offsets(
+        &self,
+        group: &GroupId,
+        partitions: &Partitions,
+        metadata: &str,
+    ) -> Result<(), Error> {
+        let coordinator = self.coordinator_of(group).await?;
+        // generation_id -1, member_id, retention_time_ms -1
+        let request = Request::new(OFFSET_COMMIT, 2).text(group.as_str());
+        let request = request.raw([0xff; 4]).text("").raw([0xff; 8]);
+        let mut request = request.count(partitions.topics().len());
+        for (topic, numbers) in partitions.topics() {
+            request = request.text(topic.as_str()).count(numbers.len());
+            for partition in numbers {
+                request = request.raw(partition.get().to_be_bytes());
+                request = request.raw((-1_i64).to_be_bytes()).text(metadata);
+            }
+        }
+        let first_error = self.call(Some(coordinator), request, |it| {
+            for _topic in 0..it.count()? {
+                let _name = it.text()?;
+                for _partition in 0..it.count()? {
+                    let _index = it.take(4)?;
+                    match it.error()? {
+                        None | Some(Code::UnknownTopicOrPartition) => {}
+                        error => return Ok(error),
+                    }
+                }
+            }
+            Ok(None)
+        });
+        match first_error.await? {
+            None => Ok(()),
+            Some(
+                code @ (Code::NotCoordinator
+                | Code::CoordinatorNotAvailable
+                | Code::CoordinatorLoadInProgress
+                | Code::RequestTimedOut),
+            ) => Err(code_to_error(code)),
+            Some(code) => Err(Error::Internal(format!("kafka refuses a commit: {code}"))),
+        }
     }
 
     /// Returns whether the user has the ACL `Write` on a transactional id, which no producer may use.

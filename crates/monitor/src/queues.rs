@@ -69,6 +69,11 @@ impl CheckedQueue {
             let detail = format!("Messages may be processed twice, because {consumers}.");
             found.push(critical(AlertKind::ForeignConsumer, detail));
         }
+        if let Some(shortage) = &status.replica_shortage {
+            let detail =
+                format!("Losing a broker can lose its progress or dead letters: {shortage}.");
+            found.push(warning(AlertKind::QueueUnderReplicated, detail));
+        }
         let Some(depth) = figures.depth else {
             let detail = "Kafka does not report the depth of this queue.";
             found.push(warning(AlertKind::BacklogUnknown, detail));

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   pushers.rs        runs a pusher for each queue that this node owns
+//!     ├─ restore.rs   brings queues with push back when a node without a volume starts
 //!     └─ pusher.rs    receives messages, has them sent, and finishes them
 //!         ├─ rights.rs     whether its principal may still push
 //!         ├─ status.rs     what it reports
@@ -23,6 +24,7 @@ mod flow;
 mod pusher;
 mod pushers;
 mod resolver;
+mod restore;
 mod rights;
 mod status;
 mod target;

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use crate::endpoint::new_client;
 use crate::pusher::{Assignment, Pusher};
+use crate::restore::restore_queues;
 use crate::status::{PushQuery, PushStatus, PushStatuses};
 use crate::target::Tls;
 
@@ -177,11 +178,15 @@ impl Pushers {
 
     /// Starts and stops pushers as the registry changes. Never returns.
     pub async fn run(self, peers: impl Peers + Clone) {
-        let mut changes = self.shared.parts.registry.watch_queues();
-        loop {
-            self.reconcile(&peers);
-            let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
-        }
+        let parts = &self.shared.parts;
+        let mut changes = parts.registry.watch_queues();
+        let reconciling = async {
+            loop {
+                self.reconcile(&peers);
+                let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
+            }
+        };
+        tokio::join!(reconciling, restore_queues(&parts.queues, &parts.settings));
     }
 
     /// Waits until all pushers have stopped, as they do in a shutdown, and the queues have stored the

@@ -158,7 +158,7 @@ impl Tls {
     }
 }
 
-fn allowed_url(allowed: &[UrlPrefix], text: &str) -> Result<Url, String> {
+pub(crate) fn allowed_url(allowed: &[UrlPrefix], text: &str) -> Result<Url, String> {
     if allowed.is_empty() {
         return Err(
             "is not allowed: push is off until the nodes have push.allowed_urls".to_owned(),

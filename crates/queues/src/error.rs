@@ -23,6 +23,15 @@ pub enum Error {
     /// Kafka has a consumer group with the name under which the queue would publish its progress.
     #[error("kafka has a consumer group with the name {0}")]
     ConsumerGroupExists(GroupId),
+    /// The name of a new queue is that of a Streams application, a share group or a Connect cluster.
+    #[error("kafka has a group of the type {protocol_type} with the name {group}")]
+    OtherGroupExists {
+        group: GroupId,
+        protocol_type: String,
+    },
+    /// A worker would create a queue that was deleted, and repeat its jobs.
+    #[error("the queue {0} was deleted")]
+    Deleted(QueueName),
     /// The group with the name of a new queue was handed over, and no consumer has committed since.
     #[error("the queue {0} was handed over to consumers")]
     HandedOver(QueueName),
@@ -100,7 +109,7 @@ impl RecoveryCause {
                 "PUT the queue with \"recover\": true and the start from which it continues"
             }
             Self::OtherCluster(_) | Self::OtherVolumes => {
-                "if that cluster is gone for good, PUT the queue with its settings and \"recover\": true; otherwise choose another name or kafka.internal_topic_prefix"
+                "if that cluster is gone for good, PUT the queue with \"recover\": true; otherwise choose another name or kafka.internal_topic_prefix"
             }
         }
     }

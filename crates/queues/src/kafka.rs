@@ -2,14 +2,20 @@
 //!
 //! ```text
 //!   topics.rs      checks that Kafka can have a queue, and creates and deletes its topics
+//!   durability.rs  the replicas and the retention that these take from the queue's topics
 //!   log_topic.rs   the partitions and settings of a delivery log
 //!   identity.rs    whose log it is
-//!   group_mark.rs  whose offsets the queue's group has
+//!   lost_logs.rs   finds the logs of queues that the registry does not have
+//!   group_use.rs   whether a new queue may use its group, and what a deleted one leaves there
+//!   group_mark.rs  whose offsets that group has
 //! ```
 
+mod durability;
 mod group_mark;
+mod group_use;
 mod identity;
 mod log_topic;
+mod lost_logs;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -38,7 +44,8 @@ use crate::storage::{GroupCommit, PartitionMetadata, Storage, TopicShape};
 use group_mark::GroupMark;
 pub use identity::{ClusterIdentity, StoredQueue};
 pub use log_topic::{LOG_SETTINGS, log_topic};
-pub use topics::QueueChange;
+pub use lost_logs::{FoundLogs, FoundQueue};
+pub use topics::{PutMode, QueueChange};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -62,6 +69,14 @@ impl QueueClients {
             log: writer(Compression::None),
             records: writer(Compression::Zstd),
         })
+    }
+
+    fn admin(&self) -> Admin<'_> {
+        Admin {
+            kafka: &self.kafka,
+            identity: KafkaIdentity::NODE,
+            deadline: Deadline::after(TIMEOUT),
+        }
     }
 }
 
@@ -91,13 +106,7 @@ impl KafkaStorage {
     }
 
     fn admin(&self) -> Admin<'_> {
-        let kafka = &*self.clients.kafka;
-        let deadline = Deadline::after(TIMEOUT);
-        Admin {
-            kafka,
-            identity: KafkaIdentity::NODE,
-            deadline,
-        }
+        self.clients.admin()
     }
 
     fn is_embedded(&self) -> bool {

@@ -68,7 +68,8 @@ pub use inspection::{
     Position, ReasonCounts, ResultPage, ShownKey, ShownRecord, TakenDeadLetters,
 };
 pub use kafka::{
-    ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, StoredQueue, log_topic,
+    ClusterIdentity, FoundLogs, FoundQueue, KafkaStorage, LOG_SETTINGS, PutMode, QueueChange,
+    QueueClients, StoredQueue, log_topic,
 };
 pub use memory::{Memory, StateMemory};
 pub use message::{

@@ -693,6 +693,10 @@ impl OwnerStorage for Connection {
         Ok(self.travel().await?)
     }
 
+    async fn replica_shortage(&self, _: &QueueSpec) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
     async fn store_spec(&self, _: &QueueSpec) -> Result<(), Error> {
         self.travel().await
     }

@@ -27,6 +27,9 @@ pub struct QueueStatus {
     pub idle_ms: u64,
     /// Whether the queue delivers no new messages, because it has no memory for more unfinished ones.
     pub is_full: bool,
+    /// Says how its delivery log or its dead-letter topic has fewer replicas than its topics.
+    #[serde(default)]
+    pub replica_shortage: Option<String>,
 }
 
 impl QueueStatus {

@@ -163,6 +163,9 @@ pub trait OwnerStorage: Storage {
     /// As [`check_log`](Self::check_log).
     async fn recheck_log(&self) -> Result<(), crate::Error>;
 
+    /// Says how the log or the dead-letter topic has fewer replicas than the queue's topics, if it has.
+    async fn replica_shortage(&self, spec: &QueueSpec) -> Result<Option<String>, Error>;
+
     /// Stores the configuration with which the queue runs.
     async fn store_spec(&self, spec: &QueueSpec) -> Result<(), Error>;
 

@@ -127,6 +127,11 @@ def before_call(context, case, kwargs):
             f"{base}/api/topics/events/produce?async=true", json={"records": [{"value": 1}]}, timeout=40
         )
         case.path_parameters = {"requestId": accepted.json()["requestId"]}
+    if phase == "examples" and case.path.endswith("/receive") and isinstance(case.body, dict):
+        # An earlier example may have deleted the queue, which only a PUT brings back.
+        url = f"{base}/api/queues/{case.path_parameters['queue']}"
+        if requests.get(url, timeout=40).status_code == 404:
+            requests.put(url, json={name: case.body.get(name) for name in ("topics", "order")}, timeout=40)
     if phase == "examples" and case.path.endswith(("/pause", "/resume")):
         queue = {"topics": ["events"], "start": "latest", "push": {"url": "http://127.0.0.1:1/"}}
         requests.put(f"{base}/api/queues/pushed", json=queue, timeout=40).raise_for_status()

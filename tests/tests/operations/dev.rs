@@ -44,6 +44,7 @@ async fn a_queue_retries_redrives_and_begins_again_after_its_deletion() {
     let node = start().await;
     let queue = TestQueue::new(&node.client(), &["orders"]);
     for _ in 0..2 {
+        queue.configure(json!({"order": "key"})).await.expect(200);
         let first = queue.receive_count(1, json!({"order": "key"})).await;
         assert_eq!((first[0].offset, first[0].delivery_count), (0, 1));
         let come_again = async || loop {
@@ -67,6 +68,8 @@ async fn a_queue_retries_redrives_and_begins_again_after_its_deletion() {
         .await;
         queue.ack(&come_again().await).await;
         queue.delete().await.expect(204);
+        let leftover = queue.post("receive", queue.receive_body(&json!({}))).await;
+        leftover.expect_problem(404, "queue_not_found");
     }
 }
 

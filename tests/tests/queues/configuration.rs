@@ -385,7 +385,10 @@ async fn a_deleted_queue_is_gone_and_can_begin_again() {
     queue.delete().await.expect_problem(404, "queue_not_found");
     let without_topics = queue.post("receive", json!({})).await;
     without_topics.expect_problem(404, "queue_not_found");
+    let with_topics = queue.post("receive", queue.receive_body(&json!({}))).await;
+    with_topics.expect_problem(404, "queue_not_found");
 
+    queue.configure(json!({})).await.expect(200);
     let again = queue.receive_count(3, json!({})).await;
     assert_eq!(offsets(&again), [0, 1, 2]);
     assert_eq!(delivery_counts(&again), [1, 1, 1]);

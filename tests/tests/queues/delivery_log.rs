@@ -1,14 +1,20 @@
 //! Tests delivery logs that are missing, have wrong settings or belong to another cluster.
 
 use futures::future::join_all;
+use kacrab_protocol::generated::MetadataResponseData;
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::kafka::TestRecord;
-use sluice_tests::{SeededRng, TestCluster, TestKafka, TestNode, TestQueue, TestTopic, eventually};
+use sluice_tests::kafka::{RewritingProxy, TestRecord};
+use sluice_tests::{
+    SeededRng, TestCluster, TestKafka, TestNode, TestQueue, TestTopic, eventually, unique,
+};
 use sluice_types::{Clock, SystemClock};
 use tokio::time::Instant;
 
-use super::{DEADLINE, log_topic, new_queue, offsets, wait_for_description, wait_until_copied};
+use super::{
+    DEADLINE, letter_topic, log_topic, new_queue, offsets, wait_for_description, wait_until_copied,
+};
+use crate::operations::Shell;
 
 /// Checks that neither a worker nor a plain `PUT` can use a queue, and that both learn why.
 async fn assert_needs_recovery(queue: &TestQueue, cause: &str) {
@@ -64,7 +70,9 @@ async fn a_log_belongs_to_its_cluster_until_an_operator_recovers_the_queue() {
     let second = second.env("SLUICE_CLUSTER__ID", "sluice").start().await;
     let recovered = queue.through(&second.client(0));
     assert_needs_recovery(&recovered, "other volumes").await;
-    let refused = recovered.configure(json!({"recover": true})).await;
+    let refused = recovered
+        .configure(json!({"order": "none", "recover": true}))
+        .await;
     assert_eq!(refused.expect_problem(409, "queue_exists")["order"], "key");
     let recovery = json!({"order": "key", "recover": true});
 
@@ -80,13 +88,127 @@ async fn a_log_belongs_to_its_cluster_until_an_operator_recovers_the_queue() {
 }
 
 #[tokio::test]
+async fn after_the_loss_of_all_volumes_the_queues_are_listed_and_recover_with_their_settings() {
+    let topic = TestTopic::create(1).await;
+    let cluster_id = unique("cluster");
+    let url = "http://127.0.0.1:1/hook";
+    let start_with_empty_volume = async || {
+        let cluster = TestCluster::builder(topic.kafka().bootstrap()).nodes(1);
+        let cluster = cluster.env("SLUICE_CLUSTER__ID", &cluster_id);
+        cluster.env("SLUICE_PUSH__ALLOWED_URLS", url).start().await
+    };
+    let first = start_with_empty_volume().await;
+    let worked = TestQueue::named(&first.client(0), &unique("a"), &[topic.name()]);
+    let pushed = TestQueue::named(&first.client(0), &unique("b"), &[topic.name()]);
+    let settings = json!({
+        "order": "key", "start": {"timestamp": 1_000}, "max_deliveries": 7, "backoff_ms": 20,
+        "rate_per_second": 50, "tenant_header": "shop", "tenant_max_in_flight": 2,
+        "dead_letter_topic": unique("letters"),
+    });
+    let before = worked.configure(settings.clone()).await.expect(200);
+    let push = json!({"push": {"url": url, "concurrency": 3}, "max_deliveries": 9});
+    pushed.configure(push).await.expect(200);
+    pushed.post("pause", json!({})).await.expect(204);
+    eventually(DEADLINE, "the log has the pause", async || {
+        let records = topic.kafka().read_all(&log_topic(pushed.name())).await;
+        let mut values = records.unwrap().into_iter().filter_map(|it| it.value);
+        values.any(|value| String::from_utf8_lossy(&value).contains(r#""is_paused":true"#))
+    })
+    .await;
+    topic.write(0, 2).await;
+    worked.ack(&worked.receive_count(1, json!({})).await).await;
+    first.kill(0).await;
+
+    let second = start_with_empty_volume().await;
+    let shell = Shell(second.node(0), None);
+    let [worked, pushed] = [worked, pushed].map(|it| it.through(&second.client(0)));
+    let rows = format!(
+        "PUSH {} key {topic} - {} none {topic} {url}",
+        worked.name(),
+        pushed.name(),
+        topic = topic.name()
+    );
+    shell.expect("queues lost", 0, &rows).await;
+
+    let recover = format!("queues recover {} --yes", worked.name());
+    shell.expect(&recover, 0, "Max deliveries 7").await;
+    let after = worked.describe().await.expect(200);
+    for field in settings.as_object().unwrap().keys() {
+        assert_eq!(after[field.as_str()], before[field.as_str()], "{field}");
+    }
+    assert_eq!(offsets(&worked.receive_count(1, json!({})).await), [1]);
+    shell.expect(&recover, 1, "is not among").await;
+
+    let recovery = json!({"recover": true, "max_deliveries": 4});
+    let after = pushed.configure(recovery).await.expect(200);
+    assert_eq!(after["max_deliveries"], 4);
+    assert_eq!(after["push"]["concurrency"], 3);
+    assert_eq!(after["paused"], true);
+}
+
+#[tokio::test]
+async fn a_log_with_fewer_replicas_than_its_topic_is_an_alert() {
+    let topic = TestTopic::create(1).await;
+    let proxy = RewritingProxy::start(topic.kafka().bootstrap()).unwrap();
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
+    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    queue.configure(json!({})).await.expect(200);
+
+    let source = topic.name().to_owned();
+    proxy.rewrite(move |response: &mut MetadataResponseData| {
+        for topic in &mut response.topics {
+            if topic.name.as_ref().is_some_and(|it| it.as_str() == source) {
+                topic.partitions[0].replica_nodes.push(2);
+            }
+        }
+    });
+
+    let log = log_topic(queue.name());
+    let cause = format!("{log} has 1 replica, but {} has 2", topic.name());
+    wait_for_alert(&node, &cause).await;
+}
+
+#[tokio::test]
+#[ignore = "starts two brokers and a controller: make soak"]
+async fn the_log_and_the_dead_letters_are_as_safe_as_their_source_with_a_separate_controller() {
+    let kafka = TestKafka::builder().brokers(2).separate_controller();
+    let kafka = kafka.property("default.replication.factor", 2);
+    let kafka = kafka.property("log.retention.ms", 604_800_000);
+    let kafka = kafka.property("min.insync.replicas", 1).start().await;
+    let brokers = Vec::from_iter(kafka.brokers());
+    kafka.create_topic_on("jobs", 1, &brokers).await.unwrap();
+    let settings = [("retention.ms", "-1"), ("min.insync.replicas", "2")];
+    kafka.replace_topic_settings("jobs", &settings).await;
+    eventually(DEADLINE, "the topic has its settings", async || {
+        kafka.topic_setting("jobs", "retention.ms").await == "-1"
+    })
+    .await;
+    let node = TestNode::builder().kafka(&kafka).start().await;
+    let queue = TestQueue::new(&node.client(), &["jobs"]);
+
+    queue.configure(json!({})).await.expect(200);
+
+    // Sluice never asks for more replicas in sync than a topic has.
+    for copies in [log_topic(queue.name()), letter_topic(&queue)] {
+        for (name, value) in settings {
+            assert_eq!(kafka.topic_setting(&copies, name).await, value, "{copies}");
+        }
+    }
+    let path = format!("/api/topics/{}", letter_topic(&queue));
+    let letters = node.client().call(Method::GET, &path, ()).await.expect(200);
+    let replicas = letters["partitions"][0]["replicas"].as_array().unwrap();
+    assert_eq!(replicas.len(), 2);
+}
+
+#[tokio::test]
 async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
     let topic = TestTopic::create_for_node(&node, 1, &[]).await;
     let queue = TestQueue::new(topic.client(), &[topic.name()]);
     queue
-        .configure(json!({"start": "latest"}))
+        .configure(json!({"start": "latest", "max_deliveries": 7}))
         .await
         .expect(200);
     topic.write(0, 2).await;
@@ -108,7 +230,8 @@ async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start()
     let other_node = TestNode::shared().await;
     assert_needs_recovery(&queue.through(&other_node.client()), cause).await;
     let recovery = json!({"start": "earliest", "recover": true});
-    queue.configure(recovery).await.expect(200);
+    let recovered = queue.configure(recovery).await.expect(200);
+    assert_eq!(recovered["max_deliveries"], 7);
     assert_eq!(offsets(&queue.receive_count(2, json!({})).await), [0, 1]);
 }
 

@@ -16,6 +16,7 @@
 //! purge.rs             queues are emptied
 //! push/                the nodes deliver messages to a URL
 //! configuration.rs     queues are created, changed and deleted
+//! names.rs             names that other groups have, or a deleted queue had
 //! delivery_log.rs      logs that are missing, have wrong settings or belong to another cluster
 //! nodes.rs             several nodes, which are killed, frozen, cut off and stopped
 //! round_trips.rs       many topics or partitions take no more requests to Kafka than one
@@ -36,6 +37,7 @@ mod failures;
 mod invalid_requests;
 mod limits;
 mod moving;
+mod names;
 mod nodes;
 mod order;
 mod purge;

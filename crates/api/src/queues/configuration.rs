@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_cluster::operations::Start;
-use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess};
+use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
 use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 use sluice_wire::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
 
-use super::description::describe_queue;
-use super::push::{self, ApiPush};
+use super::description::{describe_queue, queue_description};
+use super::push::{self, ApiPush, push_description};
 use super::start;
 use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
@@ -21,8 +21,8 @@ const START_RETRY_DELAY: Duration = Duration::from_millis(200);
 operation! {
     /// Creates the queue, or changes its configuration.
     ///
-    /// A field that you leave out has its default. A change applies within about a second, and workers
-    /// keep their messages. A paused queue stays paused. The `order` cannot be changed.
+    /// A field that you leave out has its default, except with `recover`. A change applies within about
+    /// a second, and workers keep their messages. A paused queue stays paused. The `order` cannot be changed.
     CONFIGURE: PUT "/api/queues/{queue}" => serve_here(configure),
     effect: Write,
     audit: ConfigureQueue,
@@ -128,28 +128,33 @@ pub(super) fn looks_internal(topic: &TopicName) -> bool {
 struct ConfigureQueue {
     queue: RequestedQueue,
     spec: QueueSpec,
-    mode: PutMode,
+    /// The body, if the request is a recovery.
+    recovery: Option<Value>,
 }
 
 impl Input for ConfigureQueue {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
         let body = request.read_required_json().await?;
-        let mode = match &body {
-            Some(body) if body["recover"] == true => PutMode::Recover,
-            _ => PutMode::Refuse,
-        };
+        let recovery = body.clone().filter(|body| body["recover"] == true);
         let spec = parse(body, &queue.name, request.query_errors())?;
         if let Some(push) = &spec.push {
             request.note_push(push);
         }
-        Ok(Self { queue, spec, mode })
+        Ok(Self {
+            queue,
+            spec,
+            recovery,
+        })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
         let pushed = self.spec.push.as_ref().map(|_| &self.queue.name);
+        // The topic that a recovery keeps is checked when it is known.
+        let keeps_topic = |body: &Value| body.get("dead_letter_topic").is_none();
+        let is_known = !self.recovery.as_ref().is_some_and(keeps_topic);
         RequiredRights {
-            write: vec![&self.spec.dead_letter_topic],
+            write: Vec::from_iter(is_known.then_some(&self.spec.dead_letter_topic)),
             group: pushed.map(QueueName::group),
             push_queue: pushed,
             ..self.queue.rights_with(&self.spec.topics)
@@ -160,24 +165,65 @@ impl Input for ConfigureQueue {
 async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Reply, Problem> {
     let name = &input.queue.name;
     let deadline = request.times().work_deadline;
+    let queues = &request.state().queues;
     let mut spec = input.spec;
+    let mut mode = PutMode::Refuse;
+    let mut kept_start = None;
+    if let Some(body) = &input.recovery {
+        mode = PutMode::Recover;
+        if let Some(earlier) = queues
+            .spec_to_recover(name, request.caller(), deadline)
+            .await?
+        {
+            spec = with_earlier_settings(request, name, body, &earlier)?;
+            // A queue that is in the registry may have lost its log, and needs a new start then.
+            let is_from_log = queues.lookup(name).is_none();
+            kept_start =
+                (is_from_log && body.get("start").is_none()).then(|| earlier.start.clone());
+        }
+    }
     if let Some(push) = &mut spec.push {
         push::complete(request, push).await?;
     }
-    start::resolve(request, name, &mut spec, input.mode).await?;
+    start::resolve(request, name, &mut spec, mode).await?;
     if spec.start != QueueStart::Earliest {
         request.note_selection(|| json!({"start": ApiQueueStart(spec.start.clone())}));
     }
-    let queues = &request.state().queues;
+    spec.start = kept_start.unwrap_or(spec.start);
     let spec = Arc::new(spec);
     let known = queues
-        .put(name, &spec, input.mode, request.caller(), deadline)
+        .put(name, &spec, mode, request.caller(), deadline)
         .await?;
     // Until the owner has stored where the queue starts, new records or another PUT could move that.
-    if spec.start != QueueStart::Earliest || input.mode == PutMode::Recover {
+    if spec.start != QueueStart::Earliest || mode == PutMode::Recover {
         wait_until_started(request, name, &known).await?;
     }
     describe_queue(request, name, &known).await
+}
+
+/// Returns the configuration of a recovery. The fields that its body leaves out keep their earlier values,
+/// except for `start`, which would be looked up again.
+fn with_earlier_settings(
+    request: &RequestContext,
+    name: &QueueName,
+    body: &Value,
+    earlier: &QueueSpec,
+) -> Result<QueueSpec, Problem> {
+    let push = push_description(name, earlier, &[], false);
+    let setup = queue_description(request, name, earlier, None, push).setup;
+    let mut merged = json!(QueueConfiguration {
+        start: ApiQueueStart(QueueStart::Earliest),
+        ..QueueConfiguration::from(setup)
+    });
+    for (field, value) in body.as_object().into_iter().flatten() {
+        merged[field] = value.clone();
+    }
+    let spec = parse(Some(merged), name, FieldErrors::default())?;
+    if let Some(push) = &spec.push {
+        request.note_push(push);
+        request.check_rights(&push_rights(name, &spec.topics))?;
+    }
+    Ok(spec)
 }
 
 async fn wait_until_started(
@@ -201,9 +247,10 @@ async fn wait_until_started(
 }
 
 operation! {
-    /// Deletes the queue and its delivery log. The topics keep all their messages. Its Kafka group is deleted
-    /// too, unless the queue has taken that over from consumers. To continue with consumers, use `hand-over`.
+    /// Deletes the queue and its delivery log. The topics keep all their messages. Its Kafka group loses its
+    /// offsets, unless the queue has taken it over from consumers. To continue with consumers, use `hand-over`.
     ///
+    /// Workers cannot create the queue again: only a `PUT` can.
     /// Waiting requests return without messages, and messages that clients have are `expired`. If the
     /// queue is already deleted, the response is 404 `queue_not_found`.
     DELETE: DELETE "/api/queues/{queue}" => serve_here(delete),

@@ -19,6 +19,7 @@
 //! workers.rs           notes who works on it, and lists them
 //! push.rs              configures and describes its push
 //! list.rs              lists all queues
+//! lost.rs              lists those that only their delivery logs remember
 //! ```
 
 mod cancel;
@@ -28,6 +29,7 @@ pub(crate) mod description;
 mod finish;
 mod handover;
 mod list;
+mod lost;
 mod messages;
 mod owner_change;
 mod pause;
@@ -125,6 +127,7 @@ pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],
     routes: &[
         &list::LIST,
+        &lost::LIST,
         &description::DESCRIBE,
         &configuration::CONFIGURE,
         &retry::RETRY,

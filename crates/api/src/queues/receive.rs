@@ -33,7 +33,8 @@ operation! {
     ///
     /// This is a long poll. The response comes as soon as there is a message. If `timeout_ms`
     /// passes without one, `messages` is empty. If the queue does not exist, this request creates
-    /// it with the default configuration, which needs the same rights as `PUT`.
+    /// it with the default configuration, which needs the same rights as `PUT`. Only a `PUT` brings
+    /// a deleted queue back.
     ///
     /// Each message goes to one client, which has it for `visibility_ms`. If it is not acknowledged by
     /// then, that is a failure, and it is delivered again after the queue's backoff.

@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod hand_over;
+mod lost;
 mod messages;
 mod replay;
 mod selector;
@@ -79,6 +80,10 @@ enum Command {
     Purge(ConfirmedArgs),
     /// Deletes a queue with its progress and delayed messages. Its topics stay
     Delete(ConfirmedArgs),
+    /// Lists the queues that have a delivery log but are not in the registry, as after the loss of all volumes
+    Lost,
+    /// Brings a lost queue back, with the progress and the settings in its delivery log
+    Recover(ConfirmedArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -152,6 +157,8 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
         Command::HandOver(args) => hand_over::run(&of(&args.queue), args).await,
         Command::Purge(args) => purge(&of(&args.queue), args.yes).await,
         Command::Delete(args) => delete(&of(&args.queue), args.yes).await,
+        Command::Lost => lost::list(client).await,
+        Command::Recover(args) => lost::recover(&of(&args.queue), args.yes).await,
     }
 }
 
@@ -188,11 +195,7 @@ async fn purge(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
 
 async fn delete(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
     let figures = unfinished(queue).await?;
-    let question = format!(
-        "A worker that still runs may create the queue again, and repeat all finished work. \
-         Delete {} ({figures})?",
-        queue.name
-    );
+    let question = format!("Delete {} ({figures})?", queue.name);
     confirm(&question, has_yes)?;
     show_progress(format_args!("Deleting {}", queue.name));
     let request = queue.request(Method::DELETE, &[]);

@@ -212,7 +212,8 @@ pub(super) async fn create(queue: &Queue<'_>, args: &CreateArgs) -> Result<(), F
     let configuration = args.settings.apply(&args.start, defaults);
     show_progress(format_args!("Creating {}", queue.name));
     put(queue, configuration).await.map_err(|mut failure| {
-        if failure.has_code(Code::ConsumerGroupExists) {
+        // Only a group of consumers can be taken over.
+        if failure.has_code(Code::ConsumerGroupExists) && failure.message.contains("\"start\"") {
             failure.message += &format!(" On the command line: --start-group {}", queue.name);
         }
         failure

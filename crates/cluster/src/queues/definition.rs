@@ -6,25 +6,17 @@ use std::time::Duration;
 
 use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
-use sluice_queues::QueueChange;
+use sluice_queues::{PutMode, QueueChange};
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
 use sluice_runtime::Deadline;
 use sluice_types::{QueueGroup, QueueName, QueueOrder, QueueSpec, TopicName};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 use tracing::Instrument;
 
 use super::cluster_queues::{ClusterQueues, KnownQueue};
 use super::preparation::{NewQueue, Preparation};
 use super::{Error, QueueAccess};
-
-/// What a change of a queue does if its delivery log is missing or belongs to another cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PutMode {
-    Refuse,
-    /// It creates an empty log, or takes over the one that exists.
-    Recover,
-}
 
 /// What a worker expects of its queue. With `topics`, it creates one that does not exist.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -45,6 +37,9 @@ impl QueueTemplate {
 
 /// How long this node tries to delete a delivery log.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the response of a node without a volume waits for that.
+const COMPLETION_WAIT: Duration = Duration::from_secs(5);
 
 /// The time between two attempts while Kafka is unavailable.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -69,7 +64,8 @@ impl From<Deadline> for StepDeadlines {
 
 impl ClusterQueues {
     /// Checks that a queue fits the template, and that the caller may work on it. If it does not
-    /// exist, creates it with the configuration in its delivery log, or else with the defaults.
+    /// exist, creates it with the configuration in its delivery log, or else with the defaults. It
+    /// does not bring a deleted queue back.
     ///
     /// # Errors
     /// [`Error::NotFound`] only if there are no `topics`. [`Error::Differs`]. Both only after a
@@ -112,7 +108,7 @@ impl ClusterQueues {
                     .await?
                     .unwrap_or(spec),
             };
-            self.try_put(name, entry, &spec, PutMode::Refuse, caller, deadline)
+            self.try_put(name, entry, &spec, PutMode::ForWorker, caller, deadline)
                 .await?;
         }
     }
@@ -137,8 +133,41 @@ impl ClusterQueues {
         Ok(stored.map(Arc::new))
     }
 
+    /// Returns the configuration that a recovery starts from, if the caller may manage a queue with it:
+    /// that in the registry, or else that in the delivery log.
+    ///
+    /// # Errors
+    /// [`Error::AccessDenied`], [`Error::NoQuorum`], and the errors of Kafka.
+    pub async fn spec_to_recover(
+        &self,
+        name: &QueueName,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<Option<Arc<QueueSpec>>, Error> {
+        let spec = match self.lookup_latest(name).await? {
+            Some(known) => Some(known.spec),
+            None if self.0.registry.queue(name).status != QueueStatus::Missing => None,
+            None => self.last_spec(name, deadline).await?,
+        };
+        if let Some(spec) = &spec {
+            self.authorize(name, spec, QueueAccess::Manage, caller, deadline)
+                .await?;
+        }
+        Ok(spec)
+    }
+
+    async fn last_spec(
+        &self,
+        name: &QueueName,
+        deadline: Deadline,
+    ) -> Result<Option<Arc<QueueSpec>>, Error> {
+        let storage = self.storage(name);
+        let reading = self.with_retries(deadline.into(), || storage.last_spec());
+        Ok(reading.await?.map(Arc::new))
+    }
+
     /// Creates a queue, or changes its configuration. In any case, it creates the dead-letter
-    /// topic if that is missing. A paused queue stays paused.
+    /// topic if that is missing. A paused queue stays paused, even if only its log remembers that.
     ///
     /// # Errors
     /// [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],
@@ -157,12 +186,22 @@ impl ClusterQueues {
         loop {
             let mut spec = Arc::clone(spec);
             let entry = self.0.registry.queue(name);
-            if let QueueStatus::Active(current) = &entry.status {
-                self.authorize(name, current, QueueAccess::Manage, caller, deadline)
-                    .await?;
-                if current.order != spec.order {
-                    return Err(Error::OtherOrder(current.order));
+            let queue = NewQueue::new(name, entry.revision, &spec);
+            let current = match &entry.status {
+                QueueStatus::Active(current) => {
+                    self.authorize(name, current, QueueAccess::Manage, caller, deadline)
+                        .await?;
+                    if current.order != spec.order {
+                        return Err(Error::OtherOrder(current.order));
+                    }
+                    Some(Arc::clone(current))
                 }
+                QueueStatus::Missing if !self.0.preparations.is_complete(&queue) => {
+                    self.last_spec(name, deadline).await?
+                }
+                QueueStatus::Missing | QueueStatus::Deleting(_) => None,
+            };
+            if let Some(current) = current {
                 let spec = Arc::make_mut(&mut spec);
                 spec.is_paused = current.is_paused;
                 spec.group = current.group;
@@ -214,12 +253,12 @@ impl ClusterQueues {
             spec,
             cluster: &cluster,
             is_new: entry.status == QueueStatus::Missing,
-            is_recovery: mode == PutMode::Recover,
+            mode,
         };
         // A recovery can take a log from another cluster, which must not outlast its request.
-        let preparation = if change.is_new && !change.is_recovery {
+        let preparation = if change.is_new && !change.is_recovery() {
             let queue = NewQueue::new(name, entry.revision, spec);
-            self.prepare_new(queue, principal, deadline).await?
+            self.prepare_new(queue, mode, principal, deadline).await?
         } else {
             self.prepare(name, entry.revision, &change, deadline.into())
                 .await?
@@ -244,7 +283,7 @@ impl ClusterQueues {
         };
         let set_up_log = || storage.set_up_log(spec, &cluster);
         // Only now, or the owner could fill an empty log from the previous start.
-        if change.is_recovery
+        if change.is_recovery()
             && !change.is_new
             && let Err(error) = self.with_retries(deadline.into(), set_up_log).await
         {
@@ -380,7 +419,17 @@ impl ClusterQueues {
         let CommandOutcome::QueueChanged(deleting) = self.0.registry.propose(command).await? else {
             return Ok(false);
         };
+        let mut changes = self.0.registry.watch_queues();
         self.complete_in_background(name, deleting.revision);
+        // After a restart, this node would find the log, and take the queue for one that still exists.
+        if !self.has_volume() {
+            let completed = async {
+                while self.0.registry.queue(name) == deleting {
+                    changes.changed().await;
+                }
+            };
+            let _ = timeout(COMPLETION_WAIT, completed).await;
+        }
         Ok(true)
     }
 

@@ -8,6 +8,7 @@
 //!   owner_change.rs    an operator's move of a queue to another node
 //!   definition.rs      creates, changes and deletes queues
 //!   preparation.rs     prepares Kafka for a new or changed queue
+//!   lost.rs            finds the queues that have a delivery log, but are not in the registry
 //!   rights.rs          who may work on a queue, view it and manage it
 //! ```
 //! The registry stores the owner. Nodes can disagree about it for a moment, and a frozen node for
@@ -16,6 +17,7 @@
 mod cluster_queues;
 mod definition;
 mod error;
+mod lost;
 mod owner_change;
 mod owning;
 mod preparation;
@@ -23,9 +25,10 @@ mod rights;
 mod running;
 
 pub use cluster_queues::{ClusterQueues, KnownQueue, QueueResponse, Receive};
-pub use definition::{PutMode, QueueTemplate};
+pub use definition::QueueTemplate;
 pub use error::Error;
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery, StorageFactory};
 pub use rights::{QueueAccess, configure_rights, push_rights};
 pub use running::RunningQueue;
+pub use sluice_queues::PutMode;

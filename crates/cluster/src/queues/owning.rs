@@ -69,6 +69,8 @@ pub(super) struct Owned {
 struct Slot {
     /// The error is that of the last attempt to open it.
     queue: Option<Result<RunningQueue, Error>>,
+    /// See [`QueueStatus::replica_shortage`].
+    replica_shortage: Option<String>,
     /// The queue stops when this is dropped.
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
@@ -96,6 +98,10 @@ impl Owned {
             slot.queue = queue;
         }
         self.changes.send_replace(());
+    }
+
+    fn replica_shortage(&self, name: &QueueName) -> Option<String> {
+        self.slots.lock().get(name)?.replica_shortage.clone()
     }
 
     /// Returns the queues that run, or why they could not be opened.
@@ -182,7 +188,10 @@ impl ClusterQueues {
                     if only.is_none() {
                         queue.refresh();
                     }
-                    self.without_short_stall(queue.status())
+                    QueueStatus {
+                        replica_shortage: self.0.owned.replica_shortage(&name),
+                        ..self.without_short_stall(queue.status())
+                    }
                 }
                 Err(Error::Closed) => continue,
                 Err(error) => QueueStatus::of_error(&error),
@@ -253,6 +262,7 @@ impl ClusterQueues {
                 name,
                 Slot {
                     queue: None,
+                    replica_shortage: None,
                     stop: Some(stop),
                     task,
                 },
@@ -298,6 +308,7 @@ impl ClusterQueues {
                         biased;
                         never = self.follow_configuration(&name, queue) => match never {},
                         () = stopping => None,
+                        never = self.watch_replicas(&name, &*opened.storage) => match never {},
                         error = self.maintain_log(&name, &opened) => Some(error),
                         error = queue.run() => Some(error),
                     };
@@ -337,6 +348,20 @@ impl ClusterQueues {
                 self.0.owned.set(name, Some(Ok(running.clone())));
             }
             changes.changed().await;
+        }
+    }
+
+    /// Compares the replicas of a queue's topics with those of its log and its dead letters, at regular
+    /// intervals. Sluice cannot add replicas, so an alert asks an operator to.
+    async fn watch_replicas(&self, name: &QueueName, storage: &dyn OwnerStorage) -> Infallible {
+        loop {
+            if let Some(known) = self.lookup(name)
+                && let Ok(shortage) = storage.replica_shortage(&known.spec).await
+                && let Some(slot) = self.0.owned.slots.lock().get_mut(name)
+            {
+                slot.replica_shortage = shortage;
+            }
+            sleep(self.0.lag_interval).await;
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_kafka::Error::KafkaTimeout;
-use sluice_queues::QueueChange;
+use sluice_queues::{PutMode, QueueChange};
 use sluice_raft::QueueRevision;
 use sluice_runtime::{Deadline, Permits};
 use sluice_types::{PrincipalName, QueueName, QueueSpec};
@@ -98,6 +98,7 @@ impl ClusterQueues {
     pub(super) async fn prepare_new(
         &self,
         queue: NewQueue,
+        mode: PutMode,
         principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<Preparation, Error> {
@@ -114,7 +115,7 @@ impl ClusterQueues {
             let this = self.clone();
             let preparing = async move {
                 let _permits = [of_name, of_principal];
-                this.prepare_and_remember(queue, deadline).await
+                this.prepare_and_remember(queue, mode, deadline).await
             };
             self.0.runtime.spawn(preparing.in_current_span()).await?
         };
@@ -125,6 +126,7 @@ impl ClusterQueues {
     async fn prepare_and_remember(
         &self,
         queue: NewQueue,
+        mode: PutMode,
         deadline: Deadline,
     ) -> Result<Preparation, Error> {
         let cluster = self.cluster();
@@ -132,7 +134,7 @@ impl ClusterQueues {
             spec: &queue.spec,
             cluster: &cluster,
             is_new: true,
-            is_recovery: false,
+            mode,
         };
         let deadlines = StepDeadlines {
             retries: deadline,

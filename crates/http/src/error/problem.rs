@@ -605,6 +605,18 @@ impl From<sluice_queues::Error> for Problem {
                     "Kafka already has a consumer group with the name {group}. To continue at its offsets, stop its consumers and create the queue with \"start\": {{\"group\": \"{group}\"}}. Otherwise choose another name."
                 ),
             ),
+            Error::OtherGroupExists { .. } => Self::new(
+                Code::ConsumerGroupExists,
+                to_sentence(&format!(
+                    "{error}, which a queue cannot use: choose another name"
+                )),
+            ),
+            Error::Deleted(queue) => Self::new(
+                Code::QueueNotFound,
+                format!(
+                    "The queue {queue} was deleted: stop its workers. A PUT creates it again, as a new queue that does not know which jobs are done."
+                ),
+            ),
             Error::HandedOver(queue) => Self::new(
                 Code::ConsumerGroupExists,
                 format!(

@@ -1,5 +1,6 @@
 //! Marks the offsets that a queue commits. The mark tells the queue's group from one of consumers, and
 //! shows that a queue has run even if its delivery log and its entry in the registry are both gone.
+//! A deleted queue leaves its mark without an offset.
 
 use serde::{Deserialize, Serialize};
 use sluice_kafka::Error as KafkaError;
@@ -35,6 +36,11 @@ impl GroupMark {
         format!("{PREFIX}{json}")
     }
 
+    /// Returns whether the other one is of a queue that would use the same delivery log.
+    pub(super) fn has_same_log(&self, other: &Self) -> bool {
+        self.log_prefix == other.log_prefix
+    }
+
     /// Checks that a queue without a delivery log can start afresh, although its group has the mark
     /// `found`.
     pub(super) fn check_fresh_start(&self, found: &Self) -> Result<(), RecoveryCause> {
@@ -43,7 +49,7 @@ impl GroupMark {
         }
         // A group can outlast the deletion of its queue. The same registry would still have the queue
         // if nobody had deleted it.
-        if self.log_prefix == found.log_prefix && self.registry != found.registry {
+        if self.has_same_log(found) && self.registry != found.registry {
             return Err(RecoveryCause::MissingLog);
         }
         Ok(())

@@ -5,8 +5,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sluice_kafka::{Error as KafkaError, NewRecord};
-use sluice_types::{Offsets, Partition, QueueSpec, RecordHeaders, TopicPartition};
+use sluice_kafka::{Error as KafkaError, NewRecord, Record};
+use sluice_types::{Offsets, Partition, QueueSpec, RecordHeaders, TopicName, TopicPartition};
 
 use super::KafkaStorage;
 use super::log_topic::LogTopic;
@@ -17,7 +17,7 @@ pub(super) const IDENTITY_PARTITION: i32 = 2;
 const OWNER_KEY: &[u8] = b"owner";
 const CONFIGURATION_KEY: &[u8] = b"configuration";
 const HAS_RUN_KEY: &[u8] = b"has_run";
-const FETCH_BYTES: u64 = 1 << 20;
+pub(super) const FETCH_BYTES: u64 = 1 << 20;
 
 /// A Sluice cluster, as a delivery log names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +55,41 @@ pub struct StoredQueue {
     pub spec: Option<QueueSpec>,
     /// Whether the first partition has had the queue's progress.
     pub has_run: bool,
+}
+
+/// The newest value of each key in the last partition of a log.
+#[derive(Default)]
+pub(super) struct IdentityRecords {
+    owner: Option<Bytes>,
+    spec: Option<Bytes>,
+    has_run: bool,
+}
+
+impl IdentityRecords {
+    pub(super) fn add(&mut self, records: Vec<Record>) {
+        for record in records {
+            match record.key.as_deref() {
+                Some(OWNER_KEY) => self.owner = record.value,
+                Some(CONFIGURATION_KEY) => self.spec = record.value,
+                Some(HAS_RUN_KEY) => self.has_run = record.value.is_some(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns `None` if the log has no owner.
+    pub(super) fn decode(self) -> Result<Option<LogIdentity>, Error> {
+        let Some(owner) = self.owner else {
+            return Ok(None);
+        };
+        Ok(Some(LogIdentity {
+            owner: from_json(&owner)?,
+            queue: StoredQueue {
+                spec: self.spec.as_deref().map(from_json).transpose()?,
+                has_run: self.has_run,
+            },
+        }))
+    }
 }
 
 impl LogIdentity {
@@ -115,6 +150,10 @@ impl OwnerStorage for KafkaStorage {
         self.check_settings(&self.require_log().await?).await
     }
 
+    async fn replica_shortage(&self, spec: &QueueSpec) -> Result<Option<String>, KafkaError> {
+        self.compare_replicas(spec).await
+    }
+
     async fn store_spec(&self, spec: &QueueSpec) -> Result<(), KafkaError> {
         self.write_identity(CONFIGURATION_KEY, Some(to_json(spec)))
             .await
@@ -137,6 +176,15 @@ impl KafkaStorage {
         };
         identity.check_for_new_queue(cluster)?;
         Ok(identity.queue.spec)
+    }
+
+    /// Returns the configuration in the log, whichever cluster has written it.
+    ///
+    /// # Errors
+    /// [`Error::UnusableLog`], and those of Kafka.
+    pub async fn last_spec(&self) -> Result<Option<QueueSpec>, Error> {
+        let identity = self.find_identity().await?;
+        Ok(identity.and_then(|identity| identity.queue.spec))
     }
 
     pub(super) async fn store_owner(&self, cluster: &ClusterIdentity) -> Result<(), KafkaError> {
@@ -164,39 +212,21 @@ impl KafkaStorage {
     /// Returns `None` if the log has no owner.
     pub(super) async fn read_identity(&self, log: &LogTopic) -> Result<Option<LogIdentity>, Error> {
         log.check_partitions()?;
-        let at = self.identity_partition();
+        let at = identity_partition(&self.topic);
         let topics = vec![self.topic.clone()];
         let ranges = self.admin().log_ranges(topics, Offsets::new()).await?;
         let bounds = ranges.get(&at).copied().flatten();
         let bounds = bounds.ok_or_else(|| log.unavailable(at.partition, "cannot be read"))?;
-        let mut owner = None;
-        let mut spec = None;
-        let mut has_run = false;
+        let mut records = IdentityRecords::default();
         let mut unread = bounds.first.get()..bounds.end.get();
         while !unread.is_empty() {
             let fetched = self
                 .fetch_range(at.clone(), unread.clone(), FETCH_BYTES)
                 .await?;
-            for record in fetched.records {
-                match record.key.as_deref() {
-                    Some(OWNER_KEY) => owner = record.value,
-                    Some(CONFIGURATION_KEY) => spec = record.value,
-                    Some(HAS_RUN_KEY) => has_run = record.value.is_some(),
-                    _ => {}
-                }
-            }
+            records.add(fetched.records);
             unread.start = fetched.end;
         }
-        let Some(owner) = owner else {
-            return Ok(None);
-        };
-        Ok(Some(LogIdentity {
-            owner: from_json(&owner)?,
-            queue: StoredQueue {
-                spec: spec.as_deref().map(from_json).transpose()?,
-                has_run,
-            },
-        }))
+        records.decode()
     }
 
     async fn write_identity(
@@ -205,7 +235,7 @@ impl KafkaStorage {
         value: Option<Bytes>,
     ) -> Result<(), KafkaError> {
         let record = NewRecord {
-            to: self.identity_partition(),
+            to: identity_partition(&self.topic),
             key: Some(Bytes::from_static(key)),
             value,
             headers: RecordHeaders::default(),
@@ -219,12 +249,12 @@ impl KafkaStorage {
             Err(error) => Err(error),
         }
     }
+}
 
-    fn identity_partition(&self) -> TopicPartition {
-        TopicPartition {
-            topic: self.topic.clone(),
-            partition: Partition::new(IDENTITY_PARTITION).expect("it is not negative"),
-        }
+pub(super) fn identity_partition(log: &TopicName) -> TopicPartition {
+    TopicPartition {
+        topic: log.clone(),
+        partition: Partition::new(IDENTITY_PARTITION).expect("it is not negative"),
     }
 }
 

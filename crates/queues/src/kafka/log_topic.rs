@@ -8,6 +8,7 @@ use sluice_kafka::{Error as KafkaError, NewRecord};
 use sluice_types::{Partition, QueueName, QueueSpec, TopicName};
 use tokio::time::sleep;
 
+use super::durability::MIN_IN_SYNC;
 use super::identity::IDENTITY_PARTITION;
 use super::topics::NewTopic;
 use super::{CLEANUP_POLICY, ClusterIdentity, KafkaStorage, MAX_BATCH_BYTES};
@@ -43,6 +44,17 @@ pub fn log_topic(queue: &QueueName) -> TopicName {
     let name = format!("{prefix}deliveries-{queue}-{checksum:08x}");
     name.parse()
         .expect("the name of a queue is a short topic name")
+}
+
+/// Returns the queue whose delivery log a topic is.
+pub(super) fn queue_of_log(topic: &TopicName) -> Option<QueueName> {
+    let (_, rest) = topic
+        .as_str()
+        .strip_prefix(TopicName::reserved_prefix())?
+        .split_once('-')?;
+    let (queue, _checksum) = rest.rsplit_once('-')?;
+    let queue = queue.parse().ok()?;
+    (log_topic(&queue) == *topic).then_some(queue)
 }
 
 /// The topic of a delivery log, as Kafka describes it.
@@ -112,7 +124,7 @@ fn corrections(configs: &BTreeMap<String, String>) -> Vec<(&'static str, String)
     corrections
 }
 
-fn number(configs: &BTreeMap<String, String>, name: &str) -> Option<u64> {
+pub(super) fn number(configs: &BTreeMap<String, String>, name: &str) -> Option<u64> {
     configs.get(name)?.parse().ok()
 }
 
@@ -176,7 +188,7 @@ impl KafkaStorage {
                 tracing::warn!(%error, "copies of finished messages can stay readable for longer");
             }
         }
-        let min_in_sync = number(&configs, "min.insync.replicas").unwrap_or(1);
+        let min_in_sync = number(&configs, MIN_IN_SYNC).unwrap_or(1);
         Ok(log.check_replicas(min_in_sync)?)
     }
 

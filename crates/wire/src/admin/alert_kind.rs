@@ -55,6 +55,7 @@ pub enum AlertKind {
     QueueBehind,
     QueueMemoryLow,
     QueueStalled,
+    QueueUnderReplicated,
     ForeignConsumer,
     MessagesLost,
     DeadLetters,

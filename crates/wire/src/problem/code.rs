@@ -333,7 +333,7 @@ codes! {
     "The queue" {
         QueueNotFound = "queue_not_found", 404, "No such queue", Client, Refused {
             cause: "The queue does not exist.",
-            action: "Create it with `PUT`, or send `topics` in the receive request.",
+            action: "Create it with `PUT`. A receive request with `topics` also creates it, unless it was deleted.",
         }
         AmbiguousPosition = "ambiguous_position", 409, "Several messages have had this position", Client, Refused {
             cause: "The topic was created again, or Kafka has lost the end of the partition, and another record has got the offset.",
@@ -352,8 +352,8 @@ codes! {
             action: "Omit these fields, or choose another name. `PUT` can change the topics, but not the order.",
         }
         ConsumerGroupExists = "consumer_group_exists", 409, "A consumer group has this name", Client, Refused {
-            cause: "Kafka has a consumer group with the name of the new queue.",
-            action: "To [take the group over](../guides/move-to-a-queue.md), stop its consumers and name it in `start`. Otherwise choose another name.",
+            cause: "A consumer group, a Streams application, a share group or a Connect cluster has the name of the new queue.",
+            action: "To [take a consumer group over](../guides/move-to-a-queue.md), stop its consumers and name it in `start`. Otherwise choose another name.",
         }
         DeliveryLogUnusable = "delivery_log_unusable", 503, "The queue cannot be opened", Node, No, retry_after 5 {
             cause: "The queue's [delivery log](../operate/monitor.md#queues) is missing or damaged, belongs to another cluster, or has a setting that Sluice cannot correct. `detail` says which.",

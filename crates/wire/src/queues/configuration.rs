@@ -62,8 +62,9 @@ pub struct QueueConfiguration {
     #[schema(value_type = Option<PushConfiguration>)]
     pub push: Option<Value>,
     /// Whether to take over the delivery log of another cluster that is gone, or to replace a missing
-    /// log by an empty one, with which the queue begins at `start`. It is also needed to take a group
-    /// back before its consumers have committed after a handover. It applies only to this request.
+    /// log by an empty one, with which the queue begins at `start`. The other fields that you leave out
+    /// then keep their values. It is also needed to take a group back before its consumers have committed
+    /// after a handover. It applies only to this request.
     pub recover: Option<bool>,
 }
 

@@ -167,6 +167,7 @@ async fn call_of(
             | "/api/events/stream"
             | "/api/streams"
             | "/api/queues/{queue}/workers"
+            | "/api/lost-queues"
             | "/api/alerts"
             | "/api/backlog"
             | "/api/usage"

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{
     PushedRequest, TestEndpoint, TestKafka, TestNode, TestNodeBuilder, TestQueue, TestTopic,
-    eventually,
+    eventually, unique,
 };
 use tempfile::TempDir;
 
@@ -45,6 +45,8 @@ impl Setup {
         let secrets = tempfile::tempdir().unwrap();
         let node = node
             .kafka(TestKafka::shared().await)
+            // Otherwise the node would restore the queue of an earlier test whose endpoint had this port.
+            .env("SLUICE_CLUSTER__ID", unique("push"))
             .env("SLUICE_PUSH__ALLOWED_URLS", endpoint.url())
             .env("SLUICE_PUSH__SECRETS_DIR", secrets.path().display())
             // Nothing would arrive if push used it.

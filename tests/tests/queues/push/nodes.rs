@@ -6,11 +6,12 @@ use serde_json::json;
 use sluice_tests::EndpointOutage::{HalfBroken, Hangs, Limited, RefusesConnections, Responds};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{
-    EndpointResponse, PushWorkload, SeededRng, TestCluster, TestEndpoint, TestKafka, TestQueue,
-    eventually, unique,
+    EndpointResponse, PushWorkload, SeededRng, TestCluster, TestEndpoint, TestKafka, TestNode,
+    TestQueue, eventually, unique,
 };
 use tokio::time::sleep;
 
+use super::{Setup, accepting};
 use crate::failover::fault_duration;
 use crate::queues::DEADLINE;
 
@@ -84,6 +85,39 @@ async fn a_node_that_stops_finishes_its_open_requests() {
         .await;
         assert_eq!(endpoint.count(200), 1, "with {nodes} nodes");
     }
+}
+
+#[tokio::test]
+async fn push_continues_when_a_node_without_a_volume_restarts() {
+    let mut setup = Setup::start(TestNode::builder(), accepting()).await;
+    let deleted = TestQueue::new(&setup.node.client(), &[setup.topic.name()]);
+    let configuration = setup.configuration(5, json!({}));
+    deleted.configure(configuration).await.expect(200);
+    setup.configure(5, json!({"secret": "billing"})).await;
+    deleted.delete().await.expect(204);
+    setup.write("before", 1).await;
+    setup.wait_for_requests(200, 1).await;
+    eventually(DEADLINE, "the queue has stored the result", async || {
+        let topic = &setup.topic;
+        let committed = topic
+            .kafka()
+            .committed(setup.queue.name(), topic.name())
+            .await;
+        committed.is_ok_and(|offsets| offsets.get(&0) == Some(&1))
+    })
+    .await;
+
+    setup.node.kill();
+    setup.write("after", 1).await;
+    setup.node.restart().await.unwrap();
+
+    let requests = setup.wait_for_requests(200, 2).await;
+    assert_eq!(requests[1].header("ce-kafkaoffset"), Some("1"));
+    assert!(requests[1].header("webhook-signature").is_some());
+    setup.queue = setup.queue.through(&setup.node.client());
+    setup.wait_for_push("state", "active").await;
+    let deleted = deleted.through(&setup.node.client()).describe().await;
+    deleted.expect_problem(404, "queue_not_found");
 }
 
 #[tokio::test]

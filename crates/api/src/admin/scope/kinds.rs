@@ -61,6 +61,7 @@ pub(super) fn is_for_teams(kind: AlertKind) -> bool {
         | QueueBehind
         | QueueMemoryLow
         | QueueStalled
+        | QueueUnderReplicated
         | ForeignConsumer
         | MessagesLost
         | DeadLetters

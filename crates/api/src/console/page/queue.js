@@ -175,7 +175,7 @@ function Actions({ queue }) {
   const whilePaused = html`
     <${Action} key="delete" danger label="Delete" question="Delete ${name}?" method="DELETE" path=${path} done=${() => void location.assign(link('queues'))}>
       <p>The queue's progress and delayed messages will be lost, and its dead letters can no longer be redriven. Its topics are not deleted.</p>
-      <p>Stop its workers first. Otherwise they may recreate the queue and repeat all finished work.</p>
+      <p>Workers that still run will get an error.</p>
     <//>
     <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Workers will receive messages again.</p><//>`;
   const pause = html`

@@ -258,7 +258,7 @@ async def test_a_job_that_the_end_of_the_worker_interrupts_uses_no_delivery(node
     assert node.receive(queue)["delivery_count"] == 1
 
 
-async def test_a_worker_continues_when_its_queue_gets_other_topics_or_is_deleted(node, queue):
+async def test_a_worker_continues_when_its_queue_gets_other_topics(node, queue):
     other = next(node.unused_topics)
     node.write(queue, ["first"])
     values = []
@@ -268,13 +268,24 @@ async def test_a_worker_continues_when_its_queue_gets_other_topics_or_is_deleted
         if values == ["first"]:
             node.configure(queue, topics=[other])
             node.write(other, ["other"])
-        elif message.value == "other":
-            node.http.delete(f"/api/queues/{queue}").raise_for_status()
-            node.write(queue, ["last"])
 
     async with AsyncClient(node.url) as client:
-        await work_until(client, queue, handle, lambda: "last" in values, topics=queue)
-    assert set(values) == {"first", "other", "last"}
+        await work_until(client, queue, handle, lambda: "other" in values, topics=queue)
+    assert set(values) == {"first", "other"}
+
+
+async def test_a_worker_ends_when_its_queue_is_deleted_and_repeats_no_job(node, queue):
+    node.write(queue, ["first"])
+    values = []
+
+    def handle(message):
+        values.append(message.value)
+        node.http.delete(f"/api/queues/{queue}").raise_for_status()
+
+    async with AsyncClient(node.url) as client:
+        with pytest.raises(SluiceError, match="queue_not_found"):
+            await asyncio.wait_for(client.work(queue, handle, topics=queue), DEADLINE)
+    assert values == ["first"]
 
 
 async def test_a_blocked_event_loop_is_named_in_a_warning(node, queue, caplog):

@@ -220,7 +220,7 @@ describe("work", { concurrency: 4 }, () => {
     assert.ok(spy.logged(/the token function has failed: Error: the issuer is down/).length >= 2);
   });
 
-  test("a worker continues when the topics of its queue change, and creates a deleted queue again", async (t) => {
+  test("a worker continues when the topics of its queue change, and ends when it is deleted", async (t) => {
     const queue = await newTopic(["first"]);
     const other = await newTopic(["other"]);
     const { client } = new Spy(t);
@@ -231,11 +231,11 @@ describe("work", { concurrency: 4 }, () => {
     await untilHandled("first");
     await api("PUT", `/api/queues/${queue}`, { topics: [other] });
     await untilHandled("other");
+    await api("PUT", `/api/queues/${queue}`, { topics: [queue, other] });
+    const ended = assert.rejects(working, { code: "queue_not_found" });
     await api("DELETE", `/api/queues/${queue}`);
-    await client.produce(queue, { value: "last" });
-    await untilHandled("last");
-    client.stop();
-    await working;
+    await ended;
+    assert.deepEqual(handled, ["first", "other"]);
   });
 
   test("with a backlog, `receive` carries the acknowledgements, and `ack` those of a refused one", async (t) => {

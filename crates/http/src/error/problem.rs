@@ -376,7 +376,7 @@ impl From<sluice_kafka::Error> for Problem {
                 let detail = if sequence == last {
                     format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1)
                 } else {
-                    format!("The writer's next sequence number is {}, not {sequence}, and nothing was written: send its requests one at a time, in order.", last + 1)
+                    format!("The writer's next sequence number is {}, not {sequence}, and nothing was written: continue after its last number, and send its requests one at a time, in order.", last + 1)
                 };
                 Self::new(Code::OutOfSequence, detail).with("sequence", last)
             }

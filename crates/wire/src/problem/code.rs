@@ -240,8 +240,8 @@ codes! {
             action: "Seek to an offset in the range.",
         }
         OutOfSequence = "out_of_sequence", 409, "Not the next sequence number", Client, Refused {
-            cause: "The `sequence` of a [transaction](../guides/transactions.md) skips a number, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
-            action: "Give each process its own writer, and send its transactions one at a time.",
+            cause: "The `sequence` of a [transaction](../guides/transactions.md) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
+            action: "Continue after that number. Give each process its own writer, and send its transactions one at a time.",
         }
         SessionNotTransactional = "session_not_transactional", 409, "The session cannot use transactions", Client, Refused {
             cause: "A session with `auto_commit`, `read_uncommitted` or manually assigned partitions cannot use transactions.",

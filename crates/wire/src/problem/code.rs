@@ -151,7 +151,7 @@ codes! {
             action: "Set one on all nodes, or send the credential in a header.",
         }
         SchemaNotFound = "schema_not_found", 422, "The schema cannot be used", Client, Refused {
-            cause: "The schema that `schema` and `parameter` name is missing from the registry, has another format, is invalid, or lacks the message type.",
+            cause: "The schema that `schema` and `parameter` name is missing from the registry, has another format, is invalid, lacks the message type, or has a rule that writers must run.",
             action: "Register the schema, or correct `key_schema` or `value_schema`. A new version can take 10 s (`schema_registry.latest_ttl`) to be noticed.",
         }
         SchemaRefused = "schema_refused", 422, "The schema is refused", Client, Refused {

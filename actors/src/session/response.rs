@@ -16,6 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_formats::{MessageFormat, PayloadWriter};
 use sluice_kafka::client::trim_memory_soon;
+use sluice_kafka::member::DeletedRecords;
 use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_runtime::{BlockingPool, HeldBytes};
 use sluice_types::{RecordRef, SessionSpec, Timestamp};
@@ -82,6 +83,8 @@ pub struct ResponseSummary<'a> {
     pub cursor: &'a str,
     pub generation: i32,
     pub has_partitions: bool,
+    /// What Kafka has deleted before the session could deliver it, since the last response.
+    pub deleted: &'a [DeletedRecords],
     pub responded_at: Timestamp,
 }
 

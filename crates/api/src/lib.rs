@@ -17,6 +17,7 @@
 //! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
+//! gaps.rs      how the responses of sessions name records that Kafka has deleted
 //! ```
 //! Each handler gets its request from `http/`, which has everything that the parts share.
 //!
@@ -36,6 +37,7 @@ mod console;
 mod docs;
 #[cfg(test)]
 mod docs_page;
+mod gaps;
 mod health;
 mod ingest;
 mod one_call;

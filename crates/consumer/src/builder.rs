@@ -113,7 +113,8 @@ impl ConsumerBuilder {
     }
 
     /// Sets where to start in a partition if the group has committed nothing, and where to continue
-    /// if the position is outside the log. The default is `Latest`.
+    /// if the position is beyond the log. The default is `Latest`. A position below the log continues
+    /// at the oldest record, unless the reset is `None`.
     ///
     /// A start at the end of the log is committed before the first record is returned, so that a
     /// crash cannot skip records. A partition that is created later is read from its beginning,

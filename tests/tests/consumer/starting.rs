@@ -79,6 +79,30 @@ async fn without_a_commit_none_is_an_error_that_names_the_partitions() {
 }
 
 #[tokio::test]
+async fn a_commit_below_the_log_continues_at_the_oldest_record_and_the_gap_is_named() {
+    let kafka = TestKafka::shared().await;
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
+    produce(kafka, &topic, 0, 0..5).await;
+    kafka.commit(&group, &topic, [(0, 1)]).await.unwrap();
+    kafka.delete_records(&topic, 0, 3).await.unwrap();
+    let builder = group_consumer(kafka, &topic, &group).auto_offset_reset(OffsetReset::Latest);
+    let consumer = builder.build().await.unwrap();
+    let records = consumer.poll(LONG_POLL).await.unwrap();
+    assert_eq!(partition_offsets(&records).first(), Some(&(0, 3)));
+    let deleted = sluice_consumer::DeletedRecords {
+        topic: name(&topic),
+        partition: partition(0),
+        from: offset(1),
+        to: offset(3),
+    };
+    assert_eq!(consumer.deleted_records(), [deleted]);
+    consumer.poll(SHORT_POLL).await.unwrap();
+    assert_eq!(consumer.deleted_records(), []);
+    consumer.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_seek_outside_the_log_follows_the_reset() {
     let kafka = TestKafka::shared().await;
     let topic = topic(kafka, 1).await;

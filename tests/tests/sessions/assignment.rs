@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::reader::assigned_partitions;
 use sluice_tests::{
-    ApiClient, ApiResponse, CursorReader, NativeMember, TestKafka, TestNode, eventually,
+    ApiClient, ApiResponse, CursorReader, NativeMember, TestKafka, TestNode, TestTopic, eventually,
     partition_offsets, unique,
 };
 
@@ -391,4 +391,34 @@ async fn partitions_that_are_read_from_their_end_are_assigned_within_a_moment() 
     let body = json!({"timeout_ms": 20_000});
     let polled = session.client.consume(&session.id, body).await.expect(200);
     assert_eq!(partition_offsets(polled.records()), [(0, 5)]);
+}
+
+#[tokio::test]
+async fn auto_commit_stores_every_assigned_position_at_the_start_and_at_the_end() {
+    let subscribed = TestTopic::create(1).await;
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 4).await;
+    let options = json!({"auto_offset_reset": "latest", "auto_commit": true, "auto_commit_interval_ms": 60_000});
+    let session = subscribed.subscribe(options).await;
+    let assignment = json!({"topics": {topic.name(): [0, 1]}});
+    let client = topic.client();
+    client.assign(session.id(), assignment).await.expect(200);
+    let kafka = topic.kafka();
+    let committed = async || {
+        kafka
+            .committed(session.group(), topic.name())
+            .await
+            .unwrap()
+    };
+    let starts = [(0, 4), (1, 0)].into();
+    eventually(DEADLINE / 3, "the starts are committed", async || {
+        committed().await == starts
+    })
+    .await;
+
+    // To Sluice, this is the same as their expiry.
+    kafka.delete_group(session.group()).await.unwrap();
+    topic.write(0, 3).await;
+    session.delete().await;
+    assert_eq!(committed().await, starts);
 }

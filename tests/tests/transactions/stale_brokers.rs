@@ -193,13 +193,10 @@ async fn latest_skips_no_record_after_a_commit(kafka: &TestKafka, node: &TestNod
     way_to_new_coordinator.heal().await;
     kafka.reconnect(stale).await;
     insist(async || misled.assign("uncommitted", &assignment).await).await;
-    for group in groups {
-        assert_eq!(
-            poll(misled, group).await.records()[0]["offset"],
-            2,
-            "{group}"
-        );
-    }
+    assert_eq!(poll(misled, "uncommitted").await.records()[0]["offset"], 2);
+    // The old commit is below the log, so this group may repeat the oldest record.
+    let first = poll(misled, "expired").await.records()[0]["offset"].clone();
+    assert!(first == 1 || first == 2, "{first}");
 }
 
 async fn a_cached_coordinator_may_leave(kafka: &TestKafka, node: &TestNode) {

@@ -158,7 +158,9 @@ impl SessionActor {
             return false;
         };
         let is_rebalancing = matches!(self.member.status, AssignmentStatus::Rebalancing(_));
+        let connection = self.member.connection.as_ref();
         self.is_running()
+            && !connection.is_some_and(|it| it.consumer.is_membership_in_doubt())
             && !(is_rebalancing && poll.kind().waits_for_rebalance())
             && !self.rewind.is_pending()
             && self.operations.source() != Some(OpSource::NewStarts)
@@ -516,6 +518,7 @@ impl SessionActor {
         number: u64,
     ) {
         let env = &self.setup.env;
+        let deleted = self.member.state.report_deleted();
         let state = &self.member.state;
         let record_count = response.count();
         let generation = state.generation();
@@ -525,6 +528,7 @@ impl SessionActor {
             cursor: &cursor,
             generation,
             has_partitions: !state.partition_states().is_empty(),
+            deleted: &deleted,
             responded_at: env.clock.now(),
         });
         let held = env

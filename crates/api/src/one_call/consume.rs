@@ -14,6 +14,7 @@ use sluice_cluster::ownership::Error;
 use sluice_formats::MessageFormat;
 use sluice_runtime::Deadline;
 use sluice_types::SessionSpec;
+use sluice_wire::sessions::Gap;
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -92,6 +93,11 @@ struct ConsumeOnceResponse {
     /// The number of messages.
     #[schema(minimum = 0)]
     count: i64,
+    /// Offsets that the group has passed since the last call, because Kafka had deleted their
+    /// messages. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    gaps: Vec<Gap>,
     group_id: ApiGroupId,
     /// The messages. Empty if `timeout_ms` has passed.
     messages: Vec<ApiMessage>,
@@ -346,6 +352,7 @@ async fn is_topic_deleted(node: &Services, call: &Call<'_>, topic: &TopicName) -
 fn empty_response(params: &ConsumeParameters) -> Result<Payload, Problem> {
     let response = ConsumeOnceResponse {
         count: 0,
+        gaps: Vec::new(),
         group_id: ApiGroupId(params.group_id.clone()),
         messages: Vec::new(),
         success: true,

@@ -10,6 +10,8 @@ use sluice_kafka::{TailBody, TailWriter};
 use sluice_runtime::work;
 use sluice_types::{ReadFilter, RecordRef, SessionSpec, Timestamp};
 
+use crate::gaps::write_gaps;
+
 #[derive(Debug)]
 pub(super) struct ConsumeWriter(pub(super) MessageFormat);
 
@@ -46,6 +48,7 @@ impl ResponseWriter for ConsumeWriter {
         write_string(body, spec.topics.first().map_or("", |topic| topic.as_str()));
         body.extend_from_slice(b",\"group_id\":");
         write_string(body, spec.group_id.as_str());
+        write_gaps(body, summary.deleted);
         body.push(b'}');
     }
 }

@@ -141,6 +141,7 @@ pub(super) async fn poll_session(
     let cursor = consume.arguments.poll.after.clone().or_else(new_cursor);
     let response = ConsumeResponse {
         cursor: cursor.ok_or(Error::OwnerUnavailable)?,
+        gaps: Vec::new(),
         generation: 0,
         hint: None,
         records: Vec::new(),

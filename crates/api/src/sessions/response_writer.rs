@@ -6,6 +6,8 @@ use sluice_formats::{
 };
 use sluice_types::{RecordRef, SessionSpec};
 
+use crate::gaps::write_gaps;
+
 /// The `hint` in the responses to a subscribe and to a poll if the session has no partitions.
 pub(super) const NO_PARTITIONS_HINT: &str = "The session has no partitions. Either the group is still \
     assigning them, or it has more members than partitions. \
@@ -43,6 +45,7 @@ impl ResponseWriter for RecordsWriter {
         write_string(body, summary.cursor);
         body.extend_from_slice(b",\"generation\":");
         write_integer(body, i64::from(summary.generation));
+        write_gaps(body, summary.deleted);
         if summary.record_count == 0 && !summary.has_partitions {
             body.extend_from_slice(b",\"hint\":");
             write_string(body, NO_PARTITIONS_HINT);
@@ -83,6 +86,7 @@ mod tests {
                 cursor: "c",
                 generation: 3,
                 has_partitions,
+                deleted: &[],
                 responded_at: Timestamp::from_millis(7),
             };
             let writer = RecordsWriter(HeadersFormat::Object);

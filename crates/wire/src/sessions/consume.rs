@@ -56,6 +56,11 @@ pub struct ConsumeResponse {
     /// Send it as `after` in the next poll, or commit it.
     #[schema(max_length = 16384)]
     pub cursor: String,
+    /// Offsets that the session has passed since its last response, because Kafka had deleted their
+    /// records. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub gaps: Vec<Gap>,
     /// If it has changed, the assignment has changed. 0 while the session has no assignment, or if
     /// it had no owner while the poll waited.
     pub generation: i32,
@@ -68,6 +73,18 @@ pub struct ConsumeResponse {
     pub records: Vec<Record>,
     /// The time of the response, in milliseconds since 1970-01-01 UTC.
     pub timestamp: i64,
+}
+
+/// Offsets whose records Kafka has deleted before they were read, usually because of retention.
+#[derive(Serialize, ToSchema)]
+pub struct Gap {
+    pub topic: ApiTopicName,
+    #[schema(minimum = 0)]
+    pub partition: i32,
+    /// The first offset that is missing.
+    pub from: ApiOffset,
+    /// The offset at which reading continues.
+    pub to: ApiOffset,
 }
 
 #[derive(Deserr, ToSchema)]

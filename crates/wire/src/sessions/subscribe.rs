@@ -20,7 +20,7 @@ pub struct SubscribeRequest {
     /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Topics
     /// that appear later are read from their beginning. Names that begin with `__` never match.
     pub topic_pattern: Option<TopicPattern>,
-    /// Where to start in a partition for which the group has no committed offset: `earliest`,
+    /// Where to start in a partition in which the group has never committed an offset: `earliest`,
     /// `latest` or `none` (an error). The default is the node's `auto.offset.reset`; without it,
     /// `latest`.
     pub auto_offset_reset: Option<ApiOffsetReset>,

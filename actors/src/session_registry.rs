@@ -1,6 +1,7 @@
 //! Defines the trait through which sessions use the registry.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -92,6 +93,19 @@ pub trait SessionRegistry: Send + Sync + 'static {
         claim: &Claim,
         seq: SeekSeq,
         subscription: NewSubscription,
+    ) -> Result<(), SessionRegistryError>;
+
+    /// Returns the partitions in which the group is known to have had commits. This sends no request.
+    fn remembered_partitions(&self, group: &GroupId) -> Arc<Partitions>;
+
+    /// Adds to the [`remembered_partitions`](Self::remembered_partitions) of the session's group. It
+    /// writes nothing if the registry has recently got them.
+    async fn remember_partitions(
+        &self,
+        claim: &Claim,
+        group: &GroupId,
+        partitions: Partitions,
+        now: Timestamp,
     ) -> Result<(), SessionRegistryError>;
 
     /// Returns the most records in the first response of a session of this group, if there is a limit.

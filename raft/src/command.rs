@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    Claim, ConsumerId, CreationStamp, Epoch, Handover, Incarnation, KnownTopics, NewSubscription,
-    NodeId, PartitionMap, Partitions, PrincipalName, QueueName, QueueSpec, Right, SeekSeq,
-    SessionSpec, StartOverride, Timestamp, TopicName,
+    Claim, ConsumerId, CreationStamp, Epoch, GroupId, Handover, Incarnation, KnownTopics,
+    NewSubscription, NodeId, PartitionMap, Partitions, PrincipalName, QueueName, QueueSpec, Right,
+    SeekSeq, SessionSpec, StartOverride, Timestamp, TopicName,
 };
 
 use crate::{NodeAddress, RaftId};
@@ -216,6 +216,19 @@ pub enum Command {
     /// nothing unless another node accepts work.
     #[serde(serialize_with = "sluice_types::Since::<2>::variant")]
     DrainNode(NodeDrain),
+    /// Adds to the partitions in which a group is known to have had commits.
+    RememberGroup {
+        /// An active session of the group, with the epoch that its owner knows.
+        #[serde(serialize_with = "sluice_types::Since::<2>::variant")]
+        claim: Claim,
+        partitions: Partitions,
+        at: Timestamp,
+    },
+    /// Makes a group new again, because it was deleted. A group with active sessions is not changed.
+    ForgetGroup {
+        #[serde(serialize_with = "sluice_types::Since::<2>::variant")]
+        group: GroupId,
+    },
     /// Stands for a command that a later release adds.
     #[cfg(test)]
     #[serde(serialize_with = "sluice_types::Since::<2>::unit")]

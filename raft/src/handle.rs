@@ -13,7 +13,8 @@ use crate::consensus::RegistryClient;
 use crate::replica::Replica;
 use crate::{
     ClusterId, Command, CommandOutcome, Consensus, Error, FormerSubscription, LostRights, Node,
-    NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, SessionView, SessionWatch, placement,
+    NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, RememberedGroup, SessionView,
+    SessionWatch, placement,
 };
 
 /// A handle that reads and changes the session registry. Clones use the same registry.
@@ -178,6 +179,11 @@ impl RegistryHandle {
         now: Timestamp,
     ) -> Vec<Arc<FormerSubscription>> {
         self.inner.replica.read().former_subscriptions(group, now)
+    }
+
+    /// Returns where a group has had commits, from this node's replica.
+    pub fn remembered_group(&self, group: &GroupId) -> Option<RememberedGroup> {
+        self.inner.replica.read().remembered_group(group).cloned()
     }
 
     /// Counts the sessions that other nodes own and whose handover they have not used yet, from

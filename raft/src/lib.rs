@@ -60,7 +60,8 @@ pub use node_address::{InvalidAddress, NodeAddress};
 pub use registry::placement;
 pub use registry::{
     CommandOutcome, ExportedQueue, FormerSubscription, LostRights, Node, PartitionCounts,
-    QueueEntry, QueuePlacement, QueueStatus, Registry, Session, SessionState, SessionView,
+    QueueEntry, QueuePlacement, QueueStatus, Registry, RememberedGroup, Session, SessionState,
+    SessionView,
 };
 pub use server::RaftServer;
 pub use store::{DiskSpace, FailureWatch, StoreFailure, VolumeError};

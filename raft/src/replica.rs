@@ -165,6 +165,8 @@ fn affected_node(command: &Command) -> Option<NodeName> {
         | Command::Resubscribe { .. }
         | Command::ChangeTopics { .. }
         | Command::LimitResponses { .. }
+        | Command::RememberGroup { .. }
+        | Command::ForgetGroup { .. }
         | Command::RaiseVersion { .. }
         | Command::Recover { .. }
         | Command::PutQueue { .. }
@@ -191,6 +193,7 @@ fn changed_sessions(
         | CommandOutcome::UnsupportedVersion
         | CommandOutcome::NodeFull
         | CommandOutcome::SessionLimitReached
+        | CommandOutcome::GroupForgotten
         | CommandOutcome::QueueChanged(_)
         | CommandOutcome::QueueLimitReached => Vec::new(),
     }

@@ -74,14 +74,19 @@ impl Setup {
         };
         // Another Kafka user may see other topics than the node's own.
         let node_kafka = spec.kafka_user.is_none().then(|| kafka.clone());
-        Member::new(
+        let mut member = Member::new(
             settings,
             &spec.topics,
             metadata,
             kafka.blocking.clone(),
             node_kafka,
             self.span.clone(),
-        )
+        );
+        let registry = self.env.registry.clone();
+        let group = spec.group_id.clone();
+        member.remembered_partitions =
+            Some(Arc::new(move || registry.remembered_partitions(&group)));
+        member
     }
 
     pub(super) fn kafka_identity(&self) -> KafkaIdentity {

@@ -253,6 +253,7 @@ fn is_conclusive(outcome: &CommandOutcome) -> bool {
         CommandOutcome::SessionChanged(_)
         | CommandOutcome::AlreadyExists(_)
         | CommandOutcome::ClusterChanged
+        | CommandOutcome::GroupForgotten
         | CommandOutcome::QueueChanged(_) => true,
         // These may also result from an earlier attempt that was applied.
         CommandOutcome::NewEpochs(_)

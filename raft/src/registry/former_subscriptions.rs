@@ -96,6 +96,10 @@ impl FormerSubscriptions {
         self.enforce_limit();
     }
 
+    pub(super) fn remove(&mut self, group: &GroupId) {
+        self.0.retain(|entry| entry.group != *group);
+    }
+
     /// Begins the retention of a group's subscriptions, and removes all whose retention is over.
     pub(super) fn note_session_end(&mut self, group: &GroupId, at: Timestamp) {
         self.0.retain(|entry| entry.applies_at(at));

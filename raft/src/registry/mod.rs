@@ -23,11 +23,13 @@
 //! ```
 
 mod former_subscriptions;
+mod groups;
 mod node;
 mod nodes;
 mod partition_counts;
 pub mod placement;
 mod queues;
+mod remembered_groups;
 mod response_limits;
 mod session;
 mod session_commands;
@@ -45,13 +47,14 @@ use sluice_types::{
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
 pub use former_subscriptions::FormerSubscription;
 use former_subscriptions::FormerSubscriptions;
+use groups::Groups;
 pub use node::Node;
 pub(crate) use nodes::AbruptEnds;
 use nodes::{NodeOutcome, NodeTable};
 pub use partition_counts::PartitionCounts;
 pub use queues::{ExportedQueue, QueueEntry, QueuePlacement, QueueStatus};
 use queues::{QueueOutcome, QueueTable};
-use response_limits::ResponseLimits;
+pub use remembered_groups::RememberedGroup;
 pub use session::{Session, SessionState, SessionView};
 use sessions::SessionTable;
 pub use tombstones::LostRights;
@@ -92,6 +95,9 @@ pub enum CommandOutcome {
     /// [`Command::PutQueue`]: the cluster has as many queues as it can have, or the principal as
     /// many as its share. Nothing changed.
     QueueLimitReached,
+    /// [`Command::ForgetGroup`]: the registry knows nothing of the group any more.
+    #[serde(serialize_with = "sluice_types::Since::<2>::unit")]
+    GroupForgotten,
 }
 
 impl From<NodeOutcome> for CommandOutcome {
@@ -123,7 +129,7 @@ pub struct Registry {
     nodes: NodeTable,
     generation: u32,
     queues: QueueTable,
-    response_limits: ResponseLimits,
+    groups: Groups,
     former_subscriptions: FormerSubscriptions,
 }
 
@@ -192,6 +198,12 @@ impl Registry {
                 max_records,
                 at,
             } => self.limit_responses(&claim, max_records, at),
+            Command::RememberGroup {
+                claim,
+                partitions,
+                at,
+            } => self.remember_group(&claim, partitions, at),
+            Command::ForgetGroup { group } => self.forget_group(&group),
             Command::RecordTopics { claim, topics } => {
                 self.change_session(&claim, |session| session.record_topics(topics))
             }
@@ -321,7 +333,7 @@ impl Registry {
     /// Returns the most records in the first response of a new session of this group, if an earlier
     /// session has left a limit.
     pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
-        self.response_limits.get(group, now)
+        self.groups.response_limits.get(group, now)
     }
 
     /// Returns the selectors by which sessions of this group have waited for topics, until they ended
@@ -332,6 +344,11 @@ impl Registry {
         now: Timestamp,
     ) -> Vec<Arc<FormerSubscription>> {
         self.former_subscriptions.of_group(group, now)
+    }
+
+    /// Returns where a group has had commits, unless it was deleted or had to make room for others.
+    pub fn remembered_group(&self, group: &GroupId) -> Option<&RememberedGroup> {
+        self.groups.remembered.get(group)
     }
 
     /// Returns how many sessions there are, including those being deleted.

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use sluice_types::{Claim, ConsumerId, Epoch, NodeId, Right, Timestamp, TopicSelector};
+use sluice_types::{
+    Claim, ConsumerId, Epoch, GroupId, NodeId, Partitions, Right, Timestamp, TopicSelector,
+};
 
 use super::{CommandOutcome, Registry, Session};
 use crate::{Move, NewSession, NodeState};
@@ -189,6 +191,30 @@ impl Registry {
         }
     }
 
+    pub(super) fn remember_group(
+        &mut self,
+        claim: &Claim,
+        partitions: Partitions,
+        at: Timestamp,
+    ) -> CommandOutcome {
+        let outcome = self.change_session(claim, |session| session.is_active());
+        if let CommandOutcome::SessionChanged(session) = &outcome {
+            self.groups.remembered.insert(session, partitions, at);
+        }
+        outcome
+    }
+
+    pub(super) fn forget_group(&mut self, group: &GroupId) -> CommandOutcome {
+        let is_in_use = (self.sessions.after(None))
+            .any(|session| session.is_active() && session.spec.group_id == *group);
+        if is_in_use {
+            return CommandOutcome::Stale;
+        }
+        self.groups.remembered.remove(group);
+        self.former_subscriptions.remove(group);
+        CommandOutcome::GroupForgotten
+    }
+
     pub(super) fn limit_responses(
         &mut self,
         claim: &Claim,
@@ -198,7 +224,7 @@ impl Registry {
         let outcome = self.change_session(claim, |session| session.is_active());
         if let CommandOutcome::SessionChanged(session) = &outcome {
             let group = &session.spec.group_id;
-            self.response_limits.set(group, max_records, at);
+            self.groups.response_limits.set(group, max_records, at);
         }
         outcome
     }

@@ -15,6 +15,7 @@
 //! fetch_sizes.rs   how much a fetch asks of each partition
 //! commit/          commits
 //! seek.rs          seeks
+//! retention.rs     Kafka deletes the records or the commits of a stopped group
 //! groups/          sessions as members of consumer groups
 //! fencing.rs       a session is fenced by another member
 //! lifecycle/       how sessions are described, deleted and expire
@@ -34,6 +35,7 @@ mod filter;
 mod groups;
 mod lifecycle;
 mod panics;
+mod retention;
 mod seek;
 mod slow_client;
 mod stream;

@@ -42,6 +42,7 @@ use super::end_guard::{EndCause, EndGuard};
 use super::lease::SessionLease;
 use super::mailbox::SessionRequest;
 use super::operations::ending::{self, EndOp, EndStep};
+use super::operations::group_memory::GroupMemory;
 use super::operations::handover::{self, QueuedHandover};
 use super::operations::opening::{self, Membership, Opened};
 use super::operations::recreated_topics::{self, CurrentIds};
@@ -81,6 +82,7 @@ pub(crate) struct SessionActor {
     membership: Membership,
     access_check: AccessCheck,
     partition_check: PartitionCheck,
+    group_memory: GroupMemory,
     operations: Operations,
     rewind: Rewind,
     readiness: Readiness,
@@ -230,6 +232,7 @@ impl SessionActor {
             membership: Membership::new(request.is_takeover),
             access_check: AccessCheck::default(),
             partition_check,
+            group_memory: GroupMemory::default(),
             operations: Operations::default(),
             rewind: Rewind::default(),
             readiness: Readiness::default(),
@@ -915,6 +918,7 @@ impl SessionActor {
         if self.is_steady() {
             self.check_partitions(ctx);
             self.check_recreated_topics(ctx);
+            self.remember_group(ctx);
         }
         self.member.skip_gaps();
         self.notify_ready_waiters();
@@ -1082,6 +1086,14 @@ impl SessionActor {
                 }
             }),
             None => {}
+        }
+    }
+
+    fn remember_group(&mut self, ctx: &mut Ctx) {
+        if let Some(request) = self.group_memory.next_request(&self.setup, &self.member) {
+            self.spawn(ctx, request, |has_succeeded, actor, _| {
+                actor.group_memory.note_result(has_succeeded);
+            });
         }
     }
 

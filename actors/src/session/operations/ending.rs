@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::commit::note_result;
+use super::group_memory::remember;
 use super::opening::Membership;
 use super::{OP_TIMEOUT, OpFuture, Outcome};
 use crate::session::Member;
@@ -99,7 +100,7 @@ pub(in crate::session) fn start(
     match op.step {
         EndStep::Finish(reason) => {
             let recording = record_limit(setup.clone(), limit_change);
-            finish(member, reason, cause, recording, op)
+            finish(setup, member, reason, cause, recording, op)
         }
         EndStep::Leave(GroupMembershipOperation::LeaveGroup) => {
             leave(setup, member, membership, op)
@@ -113,6 +114,7 @@ pub(in crate::session) fn start(
 
 /// Makes the final auto-commit, if there is something to commit and the session still may.
 fn finish(
+    setup: &Setup,
     member: &Member,
     reason: FinishReason,
     cause: EndCause,
@@ -125,8 +127,12 @@ fn finish(
         FinishReason::AccessLost => Offsets::new(),
     };
     let committing = member.commit(uncommitted, op.deadline.instant());
+    let setup = setup.clone();
+    let mut with_commits = member.state.committed_partitions().clone();
     Box::pin(async move {
         let (commit_result, ()) = join(committing, recording_limit).await;
+        with_commits.extend(commit_result.committed.partitions().iter());
+        let _ = timeout(op.deadline.remaining(), remember(setup, with_commits)).await;
         Outcome::Finished(Finished {
             op,
             cause,

@@ -14,6 +14,7 @@
 pub(super) mod assignment;
 pub(super) mod commit;
 pub(super) mod ending;
+pub(super) mod group_memory;
 pub(super) mod handover;
 pub(super) mod manual_assignment;
 pub(super) mod opening;

@@ -2,6 +2,7 @@
 //! do on demand.
 
 mod commits;
+mod lost_coordinator;
 mod recreated_topics;
 mod rewinds;
 
@@ -119,6 +120,20 @@ impl SessionRegistry for OwnerStub {
         Err(SessionRegistryError::Unavailable)
     }
 
+    fn remembered_partitions(&self, _: &GroupId) -> Arc<Partitions> {
+        Arc::default()
+    }
+
+    async fn remember_partitions(
+        &self,
+        _: &Claim,
+        _: &GroupId,
+        _: Partitions,
+        _: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
+    }
+
     fn response_limit(&self, _: &GroupId, _: Timestamp) -> Option<NonZeroU32> {
         None
     }
@@ -171,7 +186,11 @@ impl SessionFixture {
     fn open_with_topics(broker: MockBroker, spec: SessionSpec, known_topics: KnownTopics) -> Self {
         let config = Config {
             bootstrap_servers: broker.bootstrap_servers(),
-            properties: [setting("topic.metadata.refresh.interval.ms", "1000")].into(),
+            properties: [
+                setting("topic.metadata.refresh.interval.ms", "1000"),
+                setting("topic.metadata.propagation.max.ms", "0"),
+            ]
+            .into(),
             consumer_properties: [setting("session.timeout.ms", MEMBER_TIMEOUT)].into(),
             property_files: Default::default(),
             max_kafka_accounts: 0,

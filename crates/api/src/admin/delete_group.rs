@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use sluice_cluster::ownership;
 use sluice_kafka::Error;
 use sluice_kafka::admin::Admin;
+use sluice_raft::{Command, CommandOutcome};
 use sluice_types::KafkaIdentity;
 
 use super::groups::group_in_path;
@@ -13,6 +14,8 @@ use crate::prelude::*;
 
 operation! {
     /// Deletes a group that has neither sessions nor other members, with its offsets.
+    ///
+    /// Its next session starts as that of a new group, by its `auto_offset_reset`.
     ///
     /// It needs the rights for the group and to read every topic in which it has offsets. The group is
     /// then no longer listed or measured, so its alerts end. On the client port, you must also see all
@@ -55,13 +58,20 @@ async fn delete(
     let admin = request.admin();
     let described = admin.describe_groups(vec![id.clone()]).await?;
     refuse_used(request.state(), &id).await?;
-    if described.is_empty() && scope.group(&id).is_none() {
+    let remembered = request.state().monitor.registry().remembered_group(&id);
+    if described.is_empty() && remembered.is_none() && scope.group(&id).is_none() {
         let detail = format!("There is no consumer group {id}.");
         return Err(Problem::new(Code::GroupNotFound, detail));
     }
     if !scope.sees_whole_group(&id) {
         let detail = "The group has recently had a session that you may not see. Only a principal that sees all its sessions can delete it.";
         return Err(Problem::new(Code::AccessDenied, detail));
+    }
+    let mut remembered_topics = remembered
+        .iter()
+        .flat_map(|it| it.partitions.topics().keys());
+    if !remembered_topics.all(|topic| request.caller().can_read(topic)) {
+        return Err(unreadable_topic());
     }
     if !described.is_empty() {
         require_all_topics(request, &id).await?;
@@ -71,6 +81,9 @@ async fn delete(
             Error::KafkaTimeout => CallError::OutcomeUnknown.into(),
             error => error.into(),
         })?;
+    }
+    if remembered.is_some() {
+        forget(request.state(), &id).await?;
     }
     let principal = request.caller().principal().map(|it| &it.name);
     request.state().monitor.note_group_deleted(&id, principal);
@@ -92,6 +105,17 @@ async fn refuse_used(state: &AppState, id: &GroupId) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Without this, the group would look like one whose offsets Kafka has expired.
+async fn forget(state: &AppState, id: &GroupId) -> Result<(), Problem> {
+    let command = Command::ForgetGroup { group: id.clone() };
+    match state.monitor.registry().propose(command).await {
+        Ok(CommandOutcome::GroupForgotten) => Ok(()),
+        Ok(_) => Err(has_members()),
+        // Kafka may have deleted the offsets, so the error must not say that nothing has changed.
+        Err(_) => Err(CallError::OutcomeUnknown.into()),
+    }
+}
+
 fn has_members() -> Problem {
     let detail =
         "The group has sessions or other members. Stop them, and delete it when they have left.";
@@ -106,8 +130,12 @@ async fn require_all_topics(request: &RequestContext, id: &GroupId) -> Result<()
     if reads_all && of_node.is_subset(&shown) {
         return Ok(());
     }
+    Err(unreadable_topic())
+}
+
+fn unreadable_topic() -> Problem {
     let detail = "The group has offsets in a topic that you may not read. Only a principal that may read all its topics can delete it.";
-    Err(Problem::new(Code::AccessDenied, detail))
+    Problem::new(Code::AccessDenied, detail)
 }
 
 /// Kafka leaves out the topics that the caller's user may not describe, but deletes their offsets too.

@@ -15,7 +15,8 @@
 //! with commits has none if the registry was only in memory, was imported, or has reached its limit.
 //!
 //! Only the commits of sessions count, because a session with `latest` commits where each partition
-//! starts. Other clients may have no commit in an old partition.
+//! starts. Other clients may have no commit in an old partition. Commits that Kafka has expired count as
+//! long as the registry remembers them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,9 +74,12 @@ pub(super) async fn describe<H: SessionHost>(
     // With the other policies, it makes no difference whether a partition is new.
     if spec.auto_offset_reset == OffsetReset::Latest && counts.len() < topics.len() {
         let partitions = Partitions::all_of(&PartitionCounts::from_iter(known.partition_counts()));
-        let committed = host
+        let mut committed = host
             .committed_topics(&spec.group_id, partitions, identity, deadline)
             .await?;
+        if let Some(remembered) = core.registry.remembered_group(&spec.group_id) {
+            committed.extend(remembered.partitions.topics().keys().cloned());
+        }
         let is_all_new = readers.is_empty() && has_read_pattern(spec, &committed)?;
         for topic in topics {
             if is_all_new || committed.contains(topic) {

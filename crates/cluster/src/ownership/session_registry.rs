@@ -1,6 +1,7 @@
 //! Gives the sessions of this node access to the registry.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -144,6 +145,30 @@ impl SessionRegistry for ClusterSessionRegistry {
             subscription,
         };
         self.propose(change).await.map(drop)
+    }
+
+    fn remembered_partitions(&self, group: &GroupId) -> Arc<Partitions> {
+        let remembered = self.registry.remembered_group(group);
+        remembered.map(|it| it.partitions).unwrap_or_default()
+    }
+
+    async fn remember_partitions(
+        &self,
+        claim: &Claim,
+        group: &GroupId,
+        partitions: Partitions,
+        now: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        let remembered = self.registry.remembered_group(group);
+        if remembered.is_some_and(|it| it.is_current(&partitions, now)) {
+            return Ok(());
+        }
+        let remember = Command::RememberGroup {
+            claim: claim.clone(),
+            partitions,
+            at: now,
+        };
+        self.propose(remember).await.map(drop)
     }
 
     fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {

@@ -216,6 +216,8 @@ fn golden_name(command: &Command) -> &'static str {
         Command::DeleteQueue { .. } => "delete-queue",
         Command::RemoveQueue { .. } => "remove-queue",
         Command::DrainNode(_) => "drain-node",
+        Command::RememberGroup { .. } => "remember-group",
+        Command::ForgetGroup { .. } => "forget-group",
         Command::OfVersion2 => unreachable!("it has no recorded bytes"),
     }
 }
@@ -311,6 +313,31 @@ fn a_drain_that_keeps_the_vote_needs_version_2_and_is_written_as_it_was_recorded
     assert_eq!(needed_version(&drain).get(), 2);
     let name = format!("entry-{}", golden_name(&drain));
     assert_format(&name, &EncodedEntry::from(entry(12, drain)));
+}
+
+#[test]
+fn a_remembered_group_needs_version_2_and_is_written_as_it_was_recorded() {
+    let remember = Command::RememberGroup {
+        claim: claim("c", 1),
+        partitions: Partitions::from_iter([topic_partition(3)]),
+        at: Timestamp::from_millis(7),
+    };
+    let mut remembering = EncodedSnapshot {
+        registry: registry_of(&["a"]),
+        ..snapshot()
+    };
+    remembering.registry.apply(create("c", 1));
+    assert_eq!(needed_version(&remembering).get(), 1);
+    remembering.registry.apply(remember.clone());
+    assert_eq!(needed_version(&remembering).get(), 2);
+    assert_format("snapshot-remembered-group", &remembering);
+
+    let group = "billing".parse().unwrap();
+    for command in [remember, Command::ForgetGroup { group }] {
+        assert_eq!(needed_version(&command).get(), 2);
+        let name = format!("entry-{}", golden_name(&command));
+        assert_format(&name, &EncodedEntry::from(entry(12, command)));
+    }
 }
 
 #[test]

@@ -118,6 +118,20 @@ impl SessionRegistry for InMemoryRegistry {
         Err(SessionRegistryError::Unavailable)
     }
 
+    fn remembered_partitions(&self, _: &GroupId) -> Arc<Partitions> {
+        Arc::default()
+    }
+
+    async fn remember_partitions(
+        &self,
+        _: &Claim,
+        _: &GroupId,
+        _: Partitions,
+        _: Timestamp,
+    ) -> Result<(), SessionRegistryError> {
+        Err(SessionRegistryError::Unavailable)
+    }
+
     fn response_limit(&self, _: &GroupId, _: Timestamp) -> Option<NonZeroU32> {
         None
     }

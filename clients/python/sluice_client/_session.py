@@ -147,7 +147,10 @@ class Session:
 
     async def _consume(self) -> Json | None:
         self._poll["after"] = self._cursor
-        return await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
+        response = await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
+        for gap in response.get("gaps", []) if response else []:
+            log.warning("Kafka has deleted records that the group had not read: %s", gap)
+        return response
 
     async def _advance(self, action: str, body: Json | bytes, **options: Any) -> Json | None:
         """Sends a request whose response has the next cursor. Returns `None` if the session has ended."""

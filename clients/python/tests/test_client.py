@@ -195,3 +195,15 @@ def test_on_gap_runs_on_the_thread_of_the_caller():
     with Client(transport=Network(stream=report_gap)) as client:
         list(client.stream("orders", until="end", on_gap=lambda _: threads.append(threading.current_thread())))
     assert threads == [threading.current_thread()]
+
+
+def test_a_consumer_logs_the_records_that_kafka_has_deleted(caplog):
+    gap = {"topic": "orders", "partition": 0, "from": 10, "to": 15}
+    record = {"topic": "orders", "partition": 0, "offset": 15, "timestamp": 0, "key": None, "value": 1, "headers": {}}
+
+    async def respond(request):
+        return httpx.Response(200, json={"cursor": "c", "records": [record], "gaps": [gap], "offsets": {}})
+
+    with Client(transport=httpx.MockTransport(respond)) as client:
+        client.consume("orders", lambda _: client.stop(), group="billing")
+    assert caplog.text.count(str(gap)) == 1

@@ -107,7 +107,9 @@ export class Session {
   private async consume(signal: AbortSignal): Promise<Json> {
     this.pollBody.after = this.cursor;
     const request = { body: this.pollBody, signal, timeout: this.pollTimeout, isBulkRead: true };
-    return await this.advance("consume", request);
+    const response = await this.advance("consume", request);
+    for (const gap of response?.gaps ?? []) this.http.log("Kafka has deleted records that the group had not read", gap);
+    return response;
   }
 
   private async close(): Promise<void> {

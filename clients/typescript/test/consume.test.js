@@ -19,6 +19,19 @@ test("a commit whose partitions have moved is no failure", async (t) => {
   assert.deepEqual(spy.logged(/commit/), []);
 });
 
+test("records that Kafka has deleted are logged", async (t) => {
+  const topic = await newTopic([7]);
+  const spy = new Spy(t);
+  const gaps = [{ topic, partition: 0, from: 10, to: 15 }];
+  spy.intercept = ({ kind }) => {
+    if (kind !== "consume") return;
+    spy.intercept = () => {};
+    return Response.json({ records: [], cursor: spy.bodies("consume")[0].after, gaps });
+  };
+  await spy.client.consume(topic, () => spy.client.stop(), { group: topic, auto_offset_reset: "earliest" });
+  assert.equal(spy.logged(/has deleted records/).length, 1);
+});
+
 // Behind a load balancer of connections, each connection can lead to another node.
 test("each session keeps one connection of its own", async (t) => {
   const topic = await newTopic(range(30));

@@ -185,7 +185,7 @@ async fn a_client_that_goes_away_ends_its_request() {
     let bootstrap = silent_broker.local_addr().unwrap().to_string();
     let node = NodeWithClient::start(&[("SLUICE_KAFKA__BOOTSTRAP_SERVERS", &bootstrap)]).await;
     let body = r#"{"group_id": "g", "topics": ["t"]}"#;
-    let head = "POST /api/consumers/subscribe HTTP/1.1\r\nhost: node\r\n";
+    let head = "POST /api/consumers/subscribe HTTP/1.1\r\nhost: localhost\r\n";
     let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
     let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
     connection.write_all(request.as_bytes()).await.unwrap();
@@ -217,11 +217,14 @@ async fn a_half_closed_client_gets_only_responses_that_need_no_waiting() {
     let node = NodeWithClient::start(&[]).await;
     let body = r#"{"group_id": "g", "topics": ["t"]}"#;
     let subscribe = format!(
-        "POST /api/consumers/subscribe HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}",
+        "POST /api/consumers/subscribe HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
     for (request, expected) in [
-        ("GET /livez HTTP/1.1\r\nhost: x\r\n\r\n", "HTTP/1.1 200"),
+        (
+            "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n",
+            "HTTP/1.1 200",
+        ),
         (subscribe.as_str(), ""),
     ] {
         let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
@@ -250,7 +253,7 @@ async fn a_client_that_waits_is_asked_for_its_body_only_if_it_is_needed() {
     ] {
         let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
         let head = format!(
-            "POST /produce HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\n\
+            "POST /produce HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n\
              content-length: {body_bytes}\r\n\r\n"
         );
         connection.write_all(head.as_bytes()).await.unwrap();
@@ -276,7 +279,7 @@ async fn a_client_that_waits_is_asked_for_its_body_only_if_it_is_needed() {
 async fn a_request_whose_body_does_not_arrive_times_out() {
     let node = NodeWithClient::start(&[]).await;
     let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
-    let head = "POST /api/consumers/subscribe HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\
+    let head = "POST /api/consumers/subscribe HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\
                 x-request-timeout-ms: 200\r\n\r\n{";
     connection.write_all(head.as_bytes()).await.unwrap();
     let mut response = Vec::new();

@@ -313,8 +313,9 @@ async fn a_body_may_be_as_large_as_the_limit_and_no_larger() {
 
     // A chunked body, whose length is not known in advance.
     let mut connection = raw_http::connect(node().await).await;
-    let head =
-        format!("POST {SUBSCRIBE} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let head = format!(
+        "POST {SUBSCRIBE} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+    );
     connection.write_all(head.as_bytes()).await.unwrap();
     let chunk = format!("{BODY_LIMIT:x}\r\n{}\r\n", " ".repeat(BODY_LIMIT));
     for _ in 0..2 {
@@ -330,7 +331,7 @@ async fn a_body_that_comes_too_slowly_is_given_up() {
     let mut connection = raw_http::connect(node().await).await;
     let begun = Instant::now();
     let head = format!(
-        "POST {SUBSCRIBE} HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\
+        "POST {SUBSCRIBE} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\
          x-request-timeout-ms: 300\r\nx-request-id: slow\r\n\r\n{{\"group_id\":"
     );
     connection.write_all(head.as_bytes()).await.unwrap();
@@ -347,8 +348,9 @@ async fn a_body_that_comes_too_slowly_is_given_up() {
 #[tokio::test]
 async fn an_invalid_chunked_body_is_reported() {
     let node = node().await;
-    let head =
-        format!("POST {SUBSCRIBE} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let head = format!(
+        "POST {SUBSCRIBE} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+    );
     for chunks in ["ten\r\n{}\r\n", "2\r\n{}junk\r\n0\r\n\r\n"] {
         // Head and body reach the node separately, or together.
         for pieces in [
@@ -377,7 +379,7 @@ async fn invalid_http_is_refused_and_affects_no_other_client() {
     for bytes in [
         &b"hello\r\n\r\n"[..],
         b"GET /livez HTTP/9.9\r\n\r\n",
-        b"GET /li\0vez HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"GET /li\0vez HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"GET /livez HTTP/1.1\r\nno colon\r\n\r\n",
         b"POST /livez HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nxx",
         b"POST /livez HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",

@@ -285,7 +285,7 @@ impl RandomRequest {
         }
         .replace(TOPIC_PLACEHOLDER, topic);
         let mut head = format!(
-            "{} {path}{} HTTP/1.1\r\nhost: x\r\n",
+            "{} {path}{} HTTP/1.1\r\nhost: localhost\r\n",
             self.method, self.query
         );
         for (name, value) in &self.headers {

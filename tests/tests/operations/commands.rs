@@ -121,7 +121,7 @@ async fn a_command_whose_output_cannot_be_written_fails() {
 }
 
 #[tokio::test]
-async fn on_an_exposed_admin_port_only_commands_with_the_token_file_use_records() {
+async fn on_an_exposed_admin_port_only_commands_with_the_token_file_work() {
     let folder = tempfile::tempdir().unwrap();
     let token = folder.path().join("token");
     let wrong = folder.path().join("wrong");
@@ -135,11 +135,16 @@ async fn on_an_exposed_admin_port_only_commands_with_the_token_file_use_records(
     assert_eq!(token.metadata().unwrap().mode() & 0o777, 0o600);
 
     let shell = Shell(&node, None);
-    shell.expect("groups list", 0, "cannot be listed").await;
     let url = node.admin_url().replace("0.0.0.0", "127.0.0.1");
     let topic = topic(1).await;
     let create = format!("queues create {} {topic} --url {url}", unique("q"));
     let follow = format!("follow {topic} --until latest --url {url}");
+    shell.expect("groups list", 64, "admin.token_file").await;
+    let status = format!(
+        "status --no-alerts --wait 1min --url {url} --token-file {}",
+        token.display()
+    );
+    shell.expect(&status, 0, "leader").await;
     for (line, printed) in [(create, "Order none"), (follow, "0/0")] {
         // This comes from loopback, as the requests of a sidecar do.
         shell.expect(&line, 64, "admin.token_file").await;

@@ -69,7 +69,7 @@ impl KeepAliveConnection {
         self.request.clear();
         write!(
             self.request,
-            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: {}\r\n\
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {}\r\n\
              content-length: {}\r\n\r\n{body}",
             self.content_type,
             body.len()
@@ -81,8 +81,11 @@ impl KeepAliveConnection {
     /// Sends a GET request, in the same way as [`post`](Self::post) sends a POST request.
     pub(crate) async fn get(&mut self, path: &str) -> &[u8] {
         self.request.clear();
-        write!(self.request, "GET {path} HTTP/1.1\r\nhost: node\r\n\r\n")
-            .expect("a vector takes every byte");
+        write!(
+            self.request,
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n"
+        )
+        .expect("a vector takes every byte");
         self.send_request().await.expect("the node responds");
         self.expect_ok()
     }

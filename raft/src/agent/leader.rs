@@ -82,7 +82,11 @@ impl LeaderLoop {
             tokio::select! {
                 () = self.run_confirmations(&term_guard) => {}
                 () = self.run_plans(&term_guard) => {}
-                () = self.wait_for_term_end(term_number) => {}
+                is_running = self.wait_for_term_end(term_number) => {
+                    if !is_running {
+                        return;
+                    }
+                }
             }
             tracing::info!(term = term_number, "no longer leading the cluster");
         }
@@ -139,14 +143,15 @@ impl LeaderLoop {
             .then_some(metrics.current_term)
     }
 
-    /// Waits until this member is not the leader of this term any more.
-    async fn wait_for_term_end(&self, term_number: u64) {
+    /// Waits until this member is not the leader of this term any more. Returns false if openraft's
+    /// task has panicked: its last metrics then show this member as the leader forever.
+    async fn wait_for_term_end(&self, term_number: u64) -> bool {
         let mut metrics = self.leader_handle.raft().metrics();
         let is_over = metrics.wait_until(|now| {
             let leads = now.state.is_leader() && now.current_term == term_number;
             !leads || now.running_state.is_err()
         });
-        let _ = is_over.await;
+        is_over.await.is_ok()
     }
 
     async fn run_confirmations(&self, term_guard: &TermGuard<'_>) {

@@ -186,6 +186,8 @@ fn of_state(snapshot: &NodeSnapshot, time: Timestamp) -> Vec<Alert> {
     let rules = [
         (critical(AlertKind::NoQuorum, "No contact with a majority of the nodes. Subscribe, seek and delete requests are refused."),
             snapshot.cluster.lacks_quorum),
+        (warning(AlertKind::NodeLagging, "It does not apply what the other nodes commit, so it is not ready and gives up its work."),
+            snapshot.cluster.is_lagging),
         (critical(AlertKind::KafkaUnreachable, "Kafka is unreachable. Lag and the depth of queues are not known."),
             snapshot.is_kafka_unreachable),
         (warning(AlertKind::ConnectionsNearLimit, "More than 90 % of the connections of a port are in use."),
@@ -211,6 +213,14 @@ fn of_state(snapshot: &NodeSnapshot, time: Timestamp) -> Vec<Alert> {
             offset.abs()
         );
         found.push(warning(AlertKind::ClockSkew, detail));
+    }
+    if let Some((data_dir, duration)) = &snapshot.cluster.slow_write {
+        let detail = format!(
+            "A write to the volume at {} has taken {}.",
+            data_dir.display(),
+            rounded(*duration)
+        );
+        found.push(warning(AlertKind::VolumeSlow, detail));
     }
     for broker in &snapshot.fenced_brokers {
         let detail = format!(
@@ -301,6 +311,7 @@ mod tests {
         check(ConsumersNotClosing, 0, 1, |node, value| node.sessions.abandoned_consumers = value);
         check(AuditIncomplete, 0, 1, |node, value| node.dropped_audit_lines = value);
         check(NoQuorum, 0, 1, |node, value| node.cluster.lacks_quorum = value > 0);
+        check(NodeLagging, 0, 1, |node, value| node.cluster.is_lagging = value > 0);
         check(KafkaUnreachable, 0, 1, |node, value| node.is_kafka_unreachable = value > 0);
         check(AccessFileRejected, 0, 1, |node, value| node.is_access_file_rejected = value > 0);
         check(ConsumersNotClosing, 20, 21, |node, value| node.sessions.closing_consumers = value as usize);
@@ -319,6 +330,16 @@ mod tests {
         check(KafkaCertificateExpires, 700_000, 600_000, |node, value| node.kafka_certificate_expiry = [("ca".to_owned(), Timestamp::from_millis(value as i64 * 1_000))].into());
         check(KafkaCredentialsRejected, 0, 1, |node, value| node.rejected_kafka_credentials = names(value));
         check(NodeDead, 0, 1, |node, value| node.cluster.dead_nodes = names(value));
+    }
+
+    #[test]
+    fn a_slow_write_is_an_alert_that_names_the_volume() {
+        let mut snapshot = NodeSnapshot::default();
+        snapshot.cluster.slow_write = Some(("/var/lib/sluice".into(), Duration::from_secs(7)));
+        let found = of_state(&snapshot, Timestamp::from_millis(0));
+        let found = Vec::from_iter(found.iter().map(|it| (it.kind, it.detail.as_str())));
+        let detail = "A write to the volume at /var/lib/sluice has taken 7 s.";
+        assert_eq!(found, [(AlertKind::VolumeSlow, detail)]);
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub enum AlertKind {
     NodesMissing,
     NoQuorum,
     NotReady,
+    NodeLagging,
+    VolumeSlow,
     VolumeNearlyFull,
     LeaderUnstable,
     ClockSkew,

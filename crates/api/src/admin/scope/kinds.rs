@@ -83,6 +83,8 @@ pub(super) fn is_for_teams(kind: AlertKind) -> bool {
         | NodesMissing
         | NoQuorum
         | NotReady
+        | NodeLagging
+        | VolumeSlow
         | VolumeNearlyFull
         | LeaderUnstable
         | ClockSkew

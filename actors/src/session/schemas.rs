@@ -17,7 +17,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(super) type FetchedSchema = Result<Arc<RegisteredSchema>, SchemaError>;
 
 /// The schemas of a session, and the state of its requests for them.
-#[derive(Default)]
 pub(super) struct Schemas {
     known: KnownSchemas,
     /// Whether the next record waits for its schema, and the response has no record before it.
@@ -33,6 +32,15 @@ struct Failure {
 }
 
 impl Schemas {
+    pub(super) fn new(setup: &Setup) -> Self {
+        Self {
+            known: KnownSchemas::new(setup.env.kafka.has_schema_registry()),
+            is_awaited: false,
+            is_fetching: false,
+            last_failure: None,
+        }
+    }
+
     pub(super) fn known(&self) -> &KnownSchemas {
         &self.known
     }

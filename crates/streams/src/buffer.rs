@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sluice_runtime::HeldBytes;
 use tokio::sync::Notify;
 
-use crate::record::{Record, hash_key};
+use crate::record::Record;
 
 /// Records that follow a client's position, in order within each partition.
 #[derive(Default)]
@@ -165,7 +165,7 @@ impl Buffer {
             if record.offset() < partition.end {
                 continue;
             }
-            if let Some(key) = record.content.key.as_deref().map(hash_key) {
+            if let Some(key) = record.key_hash() {
                 partition.by_key.insert((key, record.offset()));
                 for (id, wake) in self.groups.get(&Some(key)).into_iter().flatten() {
                     // The others pull again anyway.
@@ -207,7 +207,7 @@ impl Buffer {
         for record in records.filter(|record| reaching.contains(&record.partition)) {
             let partition = &mut self.partitions[record.partition];
             if record.offset() < partition.start {
-                let key = record.content.key.as_deref().map(hash_key);
+                let key = record.key_hash();
                 partition.by_key.extend(key.zip(Some(record.offset())));
                 record.enter(&self.bytes);
                 partition.records.push_front(Arc::clone(record));
@@ -227,8 +227,8 @@ impl Buffer {
             && let partition = &mut self.partitions[number as usize]
             && let Some(record) = partition.records.pop_front()
         {
-            if let Some(key) = record.content.key.as_deref() {
-                partition.by_key.remove(&(hash_key(key), record.offset()));
+            if let Some(key) = record.key_hash() {
+                partition.by_key.remove(&(key, record.offset()));
             }
             partition.start = record.offset() + 1;
             record.leave();
@@ -282,6 +282,7 @@ mod tests {
     use sluice_types::{Offset, RecordHeaders, RecordRef};
 
     use super::*;
+    use crate::record::filter_hashes;
 
     fn batch(records: &[(i64, &str)]) -> Batch {
         let copy = |(offset, key): &(i64, &str)| {
@@ -303,7 +304,7 @@ mod tests {
     }
 
     fn buffer_with(start: i64, keys: Option<&[&str]>) -> (Buffer, Subscriber) {
-        let hashes = |keys: &[&str]| keys.iter().map(|key| hash_key(key.as_bytes())).collect();
+        let hashes = |keys: &[&str]| filter_hashes(keys.iter().copied());
         let subscriber = Subscriber {
             id: 1,
             keys: keys.map(hashes),

@@ -6,12 +6,15 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_formats::{HeadersFormat, MessageFormat, filtered_key};
+use sluice_formats::{HeadersFormat, MessageFormat, filtered_key, is_plain_key};
 use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_types::{OwnedRecord, RecordRef};
 
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
 const OVERHEAD_BYTES: u64 = 320;
+
+/// The hash of all keys with a schema. A filter compares their JSON, which the index does not know.
+const SCHEMA_KEY_HASH: u64 = 0;
 
 pub(crate) type Encoding = (MessageFormat, HeadersFormat);
 
@@ -48,6 +51,16 @@ impl Record {
 
     pub(crate) fn offset(&self) -> i64 {
         self.content.offset.get()
+    }
+
+    /// Hashes the key for the index. Two keys with the same hash cost only time: the filter decides.
+    pub(crate) fn key_hash(&self) -> Option<u64> {
+        let key = self.content.key.as_deref()?;
+        Some(if is_plain_key(key, &self.content.headers) {
+            hash_text(&filtered_key(key))
+        } else {
+            SCHEMA_KEY_HASH
+        })
     }
 
     pub(crate) fn borrow<'a>(&'a self, topic: &'a str) -> RecordRef<'a> {
@@ -111,13 +124,13 @@ impl Record {
     }
 }
 
-/// Hashes a key for the index. Two keys with the same hash cost only time: the filter decides.
-pub(crate) fn hash_key(key: &[u8]) -> u64 {
-    hash_text(&filtered_key(key))
+/// Returns the hashes under which the index has the records that may match one of these keys.
+pub(crate) fn filter_hashes<'a>(keys: impl IntoIterator<Item = &'a str>) -> Vec<u64> {
+    let hashes = keys.into_iter().map(|key| hash_text(key.as_bytes()));
+    hashes.chain([SCHEMA_KEY_HASH]).collect()
 }
 
-/// Hashes the text of a filter.
-pub(crate) fn hash_text(text: &[u8]) -> u64 {
+fn hash_text(text: &[u8]) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(text)
 }

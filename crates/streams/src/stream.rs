@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema};
+use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId};
 use sluice_kafka::Error as KafkaError;
 use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_runtime::{Deadline, HeldBytes, ResponseBudget, WaitingShare};
@@ -19,7 +19,7 @@ use crate::buffer::{Batch, Subscriber};
 use crate::convert::{MIN_STEP_BYTES, STEP_BYTES, Step, StepSize};
 use crate::cursor::Cursor;
 use crate::feed::{Description, Feed};
-use crate::record::hash_text;
+use crate::record::filter_hashes;
 use crate::start::topic_id;
 use crate::{Error, StreamSpec};
 
@@ -134,6 +134,7 @@ impl TopicStream {
             .catch_up
             .budget
             .of(spec.principal.as_ref());
+        let has_registry = feeds[0].0.shared.kafka.has_schema_registry();
         let mut stream = Self {
             spec: Arc::new(spec),
             cursor,
@@ -143,7 +144,7 @@ impl TopicStream {
             first_partition: 0,
             notices: VecDeque::new(),
             has_ended: false,
-            schemas: KnownSchemas::default(),
+            schemas: KnownSchemas::new(has_registry),
             inline: Allowance::INLINE,
             awaited_bytes: None,
             budget,
@@ -156,12 +157,10 @@ impl TopicStream {
         stream.notify(Notice::Position);
         for (index, (feed, description)) in feeds.into_iter().enumerate() {
             let spec = &stream.spec;
-            // The index has the bytes of keys, and the filter compares what a schema makes of them.
             let keys = spec.filter.exact_keys(feed.topic.as_str());
-            let keys = keys.filter(|_| !needs_schema(spec.format.key));
             let subscriber = Subscriber {
                 id: feed.shared.new_id(),
-                keys: keys.map(|keys| keys.iter().map(|key| hash_text(key.as_bytes())).collect()),
+                keys: keys.map(filter_hashes),
                 wake: Arc::clone(&stream.wake),
             };
             if !spec.stops_at_end {

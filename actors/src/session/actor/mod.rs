@@ -238,7 +238,7 @@ impl SessionActor {
             readiness: Readiness::default(),
             polls: Polls::default(),
             prefetch: Prefetch::default(),
-            schemas: Schemas::default(),
+            schemas: Schemas::new(&setup),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
             pace: Pace::new(limit, setup.spec.session_timeout),

@@ -39,9 +39,12 @@ impl PayloadWriter<'_> {
         self.schema_ids(record).all(|id| self.schemas.has(id))
     }
 
-    /// Returns the schemas that these records name, for another thread.
+    /// Returns the schemas that these records name, for another thread. Filters need them with every
+    /// format.
     pub fn schemas_of<'r>(&self, records: impl Iterator<Item = RecordRef<'r>>) -> KnownSchemas {
-        let ids = records.flat_map(|record| Vec::from_iter(self.schema_ids(&record)));
+        let format = MessageFormat::new(Some(Format::Auto), Some(Format::Auto));
+        let decoding = Self { format, ..*self };
+        let ids = records.flat_map(|record| Vec::from_iter(decoding.schema_ids(&record)));
         self.schemas.subset(ids)
     }
 

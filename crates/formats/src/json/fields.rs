@@ -18,9 +18,10 @@ use crate::{MessageFormat, SchemaId, needs_schema};
 impl PayloadWriter<'_> {
     /// Returns whether a record matches the filter. If it does, it can be written.
     ///
-    /// A key or value with a schema id is compared only as it is decoded, and all others as their
-    /// bytes. So a client cannot make a foreign record match by its choice of format. What
-    /// cannot be decoded passes the client's conditions, and never those of a role.
+    /// A key or value with a schema id is compared only as it is decoded, even if it is written in a
+    /// format without schemas. All others are compared as their bytes. So a client cannot make a
+    /// foreign record match by its choice of format. What cannot be decoded passes the client's
+    /// conditions, and never those of a role.
     ///
     /// # Errors
     /// A schema that must be fetched first.
@@ -50,6 +51,16 @@ pub fn filtered_key(key: &[u8]) -> Cow<'_, [u8]> {
         .map_or(key.into(), |text| text.into_bytes().into())
 }
 
+/// Returns whether filters compare a key as [`filtered_key`] returns it, because nothing names a
+/// schema for it.
+pub fn is_plain_key(key: &[u8], headers: &RecordHeaders) -> bool {
+    is_plain(Part::KEY, key, headers)
+}
+
+fn is_plain(part: Part, bytes: &[u8], headers: &RecordHeaders) -> bool {
+    matches!(Framed::of(part, bytes, headers), Ok(None))
+}
+
 /// Returns whether a key has a schema id, in its first bytes or in a header.
 pub fn has_key_schema(key: &[u8], headers: &RecordHeaders) -> bool {
     matches!(Framed::of(Part::KEY, key, headers), Ok(Some(_)))
@@ -67,6 +78,7 @@ struct RecordFields<'a> {
 struct Field<'a> {
     schemas: &'a KnownSchemas,
     part: Part,
+    /// The format in which it is decoded if it has a schema id; `None` if that is not possible.
     format: Option<Format>,
     options: ProtobufJson,
     /// `Some` once it was needed.
@@ -100,14 +112,12 @@ impl<'a> Field<'a> {
         let Some(bytes) = bytes else {
             return Ok(Err(Match::No));
         };
-        let format = self.format.filter(|format| needs_schema(*format));
         let content = match self.content.take() {
             Some(known) => known,
-            None => match (Framed::of(self.part, bytes, record.headers), format) {
+            None => match (Framed::of(self.part, bytes, record.headers), self.format) {
                 (Ok(None), _) => Ok(bytes.into()),
-                (_, None) => Err(Match::No),
                 (Ok(Some(framed)), Some(format)) => self.decode(framed, format)?.map(Cow::Owned),
-                (Err(_), Some(_)) => Err(Match::Unknown),
+                (Err(_), _) | (_, None) => Err(Match::Unknown),
             },
         };
         Ok(self.content.insert(content).as_deref().map_err(|it| *it))
@@ -127,10 +137,11 @@ impl<'a> Field<'a> {
 
 impl<'a> RecordFields<'a> {
     fn new(record: &RecordRef<'a>, PayloadWriter { format, schemas }: PayloadWriter<'a>) -> Self {
-        let field = |part, format, names| Field {
+        let by_default = schemas.has_registry().then_some(Format::Auto);
+        let field = |part, format: Option<Format>, names| Field {
             schemas,
             part,
-            format,
+            format: format.filter(|it| needs_schema(*it)).or(by_default),
             options: ProtobufJson {
                 names,
                 defaults: true,
@@ -211,8 +222,13 @@ impl<'a> RecordFields<'a> {
         &mut self,
         mut conditions: Vec<(&JsonPointer, &BTreeSet<String>)>,
     ) -> Result<Match, SchemaId> {
+        if conditions.is_empty() {
+            return Ok(Match::Yes);
+        }
+        let has_schema = |value| !is_plain(Part::VALUE, value, self.record.headers);
         let may_be_protobuf =
-            matches!(self.values[0].format, Some(Format::Protobuf | Format::Auto));
+            matches!(self.values[0].format, Some(Format::Protobuf | Format::Auto))
+                && self.record.value.is_some_and(has_schema);
         for field in &mut self.values[..1 + usize::from(may_be_protobuf)] {
             if conditions.is_empty() {
                 break;
@@ -386,7 +402,7 @@ mod tests {
         let of_key = "__key_schema_id";
         let of_value = "__value_schema_id";
         let missing = Err(SchemaId::Number(7));
-        assert_eq!(select(Format::String, of_key, &[("key", "2")]), Ok(false));
+        assert_eq!(select(Format::String, of_key, &[("key", "2")]), missing);
         assert_eq!(select(Format::Avro, of_key, &[("key", "2")]), missing);
         assert_eq!(
             select(Format::Auto, of_value, &[("key", "2"), ("/a", "1")]),
@@ -425,6 +441,21 @@ mod tests {
                 assert_eq!(payloads.select(&record, &of_role), Ok(expected));
             }
         }
+    }
+
+    #[test]
+    fn without_a_registry_a_value_with_a_schema_passes_the_filter_of_a_client() {
+        let record = crate::tests::record(Some(&[0, 0, 0, 0, 7, 2]), RecordHeaders::empty());
+        let payloads = PayloadWriter {
+            format: MessageFormat::new(None, None),
+            schemas: &KnownSchemas::new(false),
+        };
+        let by_value = filter(&[("/a", "1")]);
+        assert_eq!(payloads.select(&record, &by_value.clone().into()), Ok(true));
+        let mut of_role = ReadFilter::default();
+        let topic = record.topic.parse().unwrap();
+        of_role.required.insert(topic, [by_value].into());
+        assert_eq!(payloads.select(&record, &of_role), Ok(false));
     }
 
     #[tokio::test]

@@ -37,6 +37,7 @@ pub struct KnownSchemas {
     /// The highest id that has a schema.
     max_id: u32,
     misses: Option<Misses>,
+    lacks_registry: bool,
 }
 
 /// The number of ids without a schema.
@@ -101,6 +102,18 @@ impl RecordSchema<'_> {
 }
 
 impl KnownSchemas {
+    pub fn new(has_registry: bool) -> Self {
+        Self {
+            lacks_registry: !has_registry,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the node has a schema registry in which ids can be looked up.
+    pub(super) fn has_registry(&self) -> bool {
+        !self.lacks_registry
+    }
+
     /// Returns whether this schema must be fetched before a value with it can be written.
     pub(super) fn is_missing(&self, id: SchemaId) -> bool {
         let was_found = || matches!(self.by_id.get(&id), Some(KnownSchema::Found(_)));

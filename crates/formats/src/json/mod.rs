@@ -27,7 +27,7 @@ pub use encode::{PayloadWriter, write_integer, write_position, write_record};
 pub(crate) use encode::{UNREADABLE, write_json};
 pub use encoder::RecordEncoder;
 pub use escape::write_string;
-pub use fields::{filtered_key, has_key_schema};
+pub use fields::{filtered_key, has_key_schema, is_plain_key};
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
 pub use pointer::json_at;

@@ -309,7 +309,7 @@ impl TailRead {
     fn run(self) -> Result<(Option<ReusableReader>, NewestRecords), Error> {
         let mut tails = self.open_tails()?;
         let mut reader: Option<ReusableReader> = None;
-        let mut schemas = KnownSchemas::default();
+        let mut schemas = KnownSchemas::new(self.registry.is_some());
         let search_time = MAX_SEARCH_TIME.min(self.deadline.remaining() / 2);
         let search_end = (!self.filter.is_empty()).then(|| Deadline::after(search_time));
         let mut is_partial = false;

@@ -6,6 +6,7 @@ use sluice_tests::kafka::TestRecord;
 use sluice_tests::{TestQueue, unique};
 
 use crate::formats::avro::{AvroTopic, encode_note, note_schema, with_schema_id};
+use crate::streams;
 
 #[tokio::test]
 async fn what_native_producers_have_written_is_read() {
@@ -165,18 +166,29 @@ async fn filters_see_keys_and_values_as_they_are_decoded() {
         let value = with_schema_id(id, &encode_note(text));
         TestRecord::value(value).key(with_schema_id(key_id, &[key * 2]))
     });
-    topic.kafka.produce(&topic.name, records).await.unwrap();
+    let written = topic.kafka.produce(&topic.name, records.clone());
+    written.await.unwrap();
     let filter = json!({"key": "1", "value": {"/text": "b"}});
-    let session = topic.subscribe(json!({"key_format": "avro", "filter": filter}));
-    assert_eq!(session.await.read(1).await[0]["offset"], 1);
+    let conditions = "key=1&value=/text=b";
+    for format in [Some("avro"), None] {
+        let options = json!({"key_format": format, "value_format": format, "filter": filter});
+        let session = topic.subscribe(options).await;
+        assert_eq!(session.read(1).await[0]["offset"], 1, "{format:?}");
 
-    let query = "key_format=avro&value_format=avro&key=1&value=/text=b";
-    let path = format!("/messages/{}?{query}", topic.name);
-    let newest = topic.client.call(Method::GET, &path, ()).await.expect(200);
-    assert_eq!(
-        (&newest.json[0]["offset"], &newest.json[1]),
-        (&json!(1), &Value::Null)
-    );
+        let formats = format.map(|format| format!("key_format={format}&value_format={format}&"));
+        let formats = formats.unwrap_or_default();
+        let path = format!("/messages/{}?{formats}{conditions}", topic.name);
+        let newest = topic.client.call(Method::GET, &path, ()).await.expect(200);
+        assert_eq!(
+            (&newest.json[0]["offset"], &newest.json[1]),
+            (&json!(1), &Value::Null)
+        );
+    }
+
+    // A stream finds new records through an index of their keys.
+    let (mut stream, _) = streams::open(&topic.client, &topic.name, conditions).await;
+    topic.kafka.produce(&topic.name, records).await.unwrap();
+    assert_eq!(streams::next(&mut stream).await.data["offset"], 5);
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@
 //!                    response, pace
 //!                    encoding
 //!                    deliveries
+//!                    commit_pattern
 //! ```
 //!
 //! Only `actor` knows actix. Every other module is a part that takes an event and returns what
@@ -21,6 +22,7 @@
 
 mod access_check;
 mod actor;
+mod commit_pattern;
 mod conversions;
 mod deliveries;
 mod encoding;

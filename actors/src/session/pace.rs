@@ -9,6 +9,9 @@
 //! ```text
 //!   500 records, expired ─► 1 ─► 2 ─► 4 ─► … ─► 128 ─► 250 ─► 250       at 60 ms for a record
 //! ```
+//!
+//! A client that crashes at a record and subscribes again has the same problem: it never commits the
+//! records before that one. So its responses begin with one record too.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -128,8 +131,10 @@ impl Pace {
         self.slow_client
     }
 
-    /// Notes that the session has expired while its client held uncommitted records.
-    pub(super) fn note_lost_response(&mut self) {
+    /// Notes that the client held uncommitted records when its session expired, or when it subscribed
+    /// again.
+    pub(super) fn note_unfinished_response(&mut self) {
+        self.held = None;
         self.initial_limit = None;
         self.limit = Some(NonZeroU32::MIN);
     }
@@ -199,7 +204,7 @@ mod tests {
         let mut pace = Pace::new(None, TIMEOUT);
         assert_eq!(sizes(&mut pace, 50).await, [500; 11]);
         assert_eq!(pace.change_for_group(), LimitChange::Keep);
-        pace.note_lost_response();
+        pace.note_unfinished_response();
         let one = Some(NonZeroU32::MIN);
         assert_eq!(pace.change_for_group(), LimitChange::Set(one));
     }

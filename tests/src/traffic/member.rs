@@ -50,6 +50,8 @@ pub struct TrafficMember {
     commit_policy: CommitPolicy,
     poll_timeout: Duration,
     cursor: Option<String>,
+    /// How many responses have had records since the last commit or subscribe.
+    uncommitted_responses: u32,
     generation: Option<i64>,
     /// The offsets after the records of the present generation.
     next_offsets: OffsetsByPartition,
@@ -80,6 +82,7 @@ impl TrafficMember {
             commit_policy: CommitPolicy::Cursor,
             poll_timeout: POLL_TIMEOUT,
             cursor: None,
+            uncommitted_responses: 0,
             generation: None,
             next_offsets: OffsetsByPartition::new(),
             last_delivered: OffsetsByPartition::new(),
@@ -118,6 +121,7 @@ impl TrafficMember {
             );
             if let Some(response) = sending.await.filter(|response| response.status == 200) {
                 self.cursor = response["cursor"].as_str().map(str::to_owned);
+                self.uncommitted_responses = 0;
                 return;
             }
         }
@@ -126,7 +130,10 @@ impl TrafficMember {
     /// Polls once, and sometimes commits.
     pub async fn poll_and_commit(&mut self) {
         self.poll(self.poll_timeout_ms()).await;
-        if self.rng.below(3) == 0 {
+        // If a client without cursors commits after each response, one that it leaves out comes again.
+        let may_commit =
+            self.commit_policy != CommitPolicy::Offsets || self.uncommitted_responses > 1;
+        if self.rng.below(3) == 0 && may_commit {
             self.commit().await;
         }
     }
@@ -183,6 +190,7 @@ impl TrafficMember {
         };
         let cursor = cursor.to_owned();
         let records = session::partition_offsets(response.records());
+        self.uncommitted_responses += u32::from(!records.is_empty());
         if self.generation != Some(generation) {
             self.generation = Some(generation);
             self.next_offsets.clear();
@@ -205,6 +213,7 @@ impl TrafficMember {
 
     /// Commits the received records. Returns whether nothing is left to commit.
     pub async fn commit(&mut self) -> bool {
+        self.uncommitted_responses = 0;
         let body = match (self.commit_policy, &self.cursor) {
             (CommitPolicy::Cursor, Some(cursor)) => json!({"cursor": cursor}),
             (CommitPolicy::Offsets, _) => {

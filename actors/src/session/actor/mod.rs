@@ -36,6 +36,7 @@ use tokio::time::Instant;
 
 use super::Member;
 use super::access_check::{AccessCheck, AccessStep, ConsumerState};
+use super::commit_pattern::CommitPattern;
 use super::conversions::Conversions;
 use super::deliveries::{DELIVERY_ACK_TIMEOUT, Deliveries};
 use super::end_guard::{EndCause, EndGuard};
@@ -92,6 +93,7 @@ pub(crate) struct SessionActor {
     schemas: Schemas,
     conversions: Conversions,
     deliveries: Deliveries,
+    commit_pattern: CommitPattern,
     pace: Pace,
 
     idle_timer: IdleTimer,
@@ -181,6 +183,7 @@ impl Handler<SessionRequest> for SessionActor {
             SessionRequest::Op(op) => {
                 // Positions must move past offsets without records (transaction markers).
                 self.poll_kafka(ctx);
+                self.update_commit_pattern(&op);
                 self.enqueue_client_op(op, ctx);
             }
             SessionRequest::End(op) => self.enqueue_end_op(op, ctx),
@@ -213,6 +216,16 @@ impl SessionActor {
         let setup = Setup::new(env, &request);
         let handover = request.metadata.pending_handover.as_ref();
         let idle_time = handover.map_or(Duration::ZERO, |handover| handover.idle_time);
+        // An instance of the REST Proxy's API is also opened again to get its first topics.
+        let may_have_responded = match setup.spec.options.rest_instance {
+            Some(_) => handover.is_some_and(|handover| !handover.start_overrides.is_empty()),
+            None => request.is_takeover,
+        };
+        let commit_pattern = if may_have_responded {
+            CommitPattern::after_earlier_owner()
+        } else {
+            CommitPattern::of_new_client()
+        };
         let mut member = setup.create_member(request.metadata);
         let mut partition_check = PartitionCheck::default();
         if request.is_takeover {
@@ -241,6 +254,7 @@ impl SessionActor {
             schemas: Schemas::new(&setup),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
+            commit_pattern,
             pace: Pace::new(limit, setup.spec.session_timeout),
             idle_timer: IdleTimer::with_elapsed(idle_time),
             deadline_timer: SingleTimer::default(),
@@ -434,6 +448,18 @@ impl SessionActor {
         self.set_deadline_timer(ctx);
     }
 
+    fn update_commit_pattern(&mut self, op: &ClientOp) {
+        let pattern = &mut self.commit_pattern;
+        match op {
+            ClientOp::Assign(..) | ClientOp::ChangeTopics(..) => pattern.note_subscription_change(),
+            // What an operator does says nothing about the client.
+            _ if !op.renews_session() => {}
+            ClientOp::Commit(_) | ClientOp::Transaction(..) => pattern.note_commit(),
+            ClientOp::Seek(..) => pattern.forget_response(),
+            ClientOp::Positions(_) | ClientOp::AutoCommit => {}
+        }
+    }
+
     /// Queues an auto-commit if the session serves its client and needs an auto-commit.
     fn queue_auto_commit(&mut self, ctx: &mut Ctx) {
         if let Ok(serving) = self.phase.serving()
@@ -454,10 +480,26 @@ impl SessionActor {
     /// Restarts reading for a client that has subscribed the session again.
     fn begin_rewind(&mut self, cursor: Option<Cursor>, ctx: &mut Ctx) {
         self.refuse_current_poll(SessionError::Superseded, ctx);
+        self.commit_pattern.forget_response();
+        if self.has_unfinished_response(cursor.as_ref()) {
+            self.pace.note_unfinished_response();
+        }
         self.rewind = Rewind::Pending(cursor);
         if self.rewind.queue(&mut self.member) {
             self.start_next_op(ctx);
         }
+    }
+
+    /// Returns whether a client that subscribes again has got records that it has not committed, and
+    /// that are not before its cursor.
+    fn has_unfinished_response(&self, cursor: Option<&Cursor>) -> bool {
+        let state = &self.member.state;
+        let finished = cursor.map(|cursor| state.valid_positions(cursor));
+        let finished = finished.unwrap_or_default();
+        state.partition_states().iter().any(|partition| {
+            partition.has_uncommitted()
+                && finished.get(&partition.topic_partition) < Some(&partition.position())
+        })
     }
 
     /// Refuses new requests, completes the waiting ones, and queues the handover.
@@ -956,7 +998,7 @@ impl SessionActor {
             if !self.member.state.first_uncommitted().is_empty()
                 && !self.deliveries.is_acknowledged_by_delivery()
             {
-                self.pace.note_lost_response();
+                self.pace.note_unfinished_response();
             }
         }
     }

@@ -9,13 +9,14 @@
 use std::time::Duration;
 
 use sluice_formats::{DetachedRecord, PayloadWriter, SchemaId};
+use sluice_kafka::Cursor;
 use sluice_kafka::member::{AssignmentStatus, FetchSummary, GroupConnection, no_broker_error};
 use sluice_runtime::work::Stop;
 use tokio::time::Instant;
 
 use super::{Ctx, SessionActor, set_single_timer, set_timer};
 use crate::session::conversions::{self, ConversionId};
-use crate::session::deliveries::EMPTY_RESPONSE;
+use crate::session::deliveries::{Acknowledgement, EMPTY_RESPONSE};
 use crate::session::encoding::Encoding;
 use crate::session::filler::{Filler, Obstacle, ResponseLimits, Turn};
 use crate::session::operations::OpSource;
@@ -66,8 +67,10 @@ impl SessionActor {
         if self.is_running() {
             self.apply_poll_cursor(ctx);
         }
-        if acknowledges_delivered && !self.awaits_delivery_ack() {
-            self.member.state.acknowledge_delivered();
+        if !acknowledges_delivered {
+            self.commit_pattern.forget_response();
+        } else if !self.awaits_delivery_ack() {
+            self.acknowledge_or_repeat(ctx);
         }
         // Serve records first: an error in one topic must not hold back records of another.
         self.poll_kafka(ctx);
@@ -77,6 +80,24 @@ impl SessionActor {
             self.watch_out_of_range(ctx);
         }
         self.queue_auto_commit(ctx);
+    }
+
+    /// Applies a poll without a cursor to the latest response. It acknowledges that response, unless
+    /// the client seems to have lost it.
+    fn acknowledge_or_repeat(&mut self, ctx: &mut Ctx) {
+        let is_lost = self.commit_pattern.note_poll();
+        if is_lost {
+            tracing::debug!(parent: &self.setup.span, "repeating a response that was not committed");
+            // Without a position in the cursor, a partition goes back to what the last poll has
+            // acknowledged.
+            let nothing_received = Cursor::initial(self.setup.creation_stamp);
+            let seek_to = self.member.state.resume_after(&nothing_received);
+            self.member.read_again(seek_to);
+        }
+        self.member.state.acknowledge_delivered();
+        if is_lost {
+            self.start_next_op(ctx);
+        }
     }
 
     fn start_shared_poll(
@@ -493,6 +514,9 @@ impl SessionActor {
             .begin(number, response.record_bytes(), acknowledgement);
         self.pace
             .note_response(response.count(), poll.request().max_records);
+        if acknowledgement == Acknowledgement::ByNextRequest && poll.acknowledges_delivered() {
+            self.commit_pattern.note_response();
+        }
         self.respond(poll, response, cursor, number);
     }
 
@@ -577,8 +601,10 @@ impl SessionActor {
         // The client's next poll acknowledges the response too, even if it came before this outcome.
         let next_poll = self.polls.current();
         let is_by_poll = next_poll.is_some_and(WaitingPoll::acknowledges_delivered);
-        if delivery.is_delivered && (is_by_delivery || is_by_poll) {
-            self.member.state.acknowledge_delivered();
+        if !delivery.is_delivered {
+            self.commit_pattern.forget_response();
+        } else if is_by_delivery || is_by_poll {
+            self.acknowledge_or_repeat(ctx);
         }
         if is_by_delivery {
             self.queue_auto_commit(ctx);

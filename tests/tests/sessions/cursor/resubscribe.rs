@@ -41,11 +41,9 @@ async fn uncommitted_records_come_again_when_a_client_subscribes_again() {
     // Nothing was committed, so the session starts at the first record.
     let back = topic.subscribe(same.clone()).await;
     assert_eq!(back.positions().await, BTreeMap::from([(0, 0)]));
-    let read = back.poll(json!({"max_records": 4})).await;
-    assert_eq!(partition_offsets(read.records()), offsets_from(0, 4));
-    back.commit(json!({"cursor": cursor(&read)}))
-        .await
-        .expect(200);
+    assert_eq!(partition_offsets(&back.read(4).await), offsets_from(0, 4));
+    let committed = back.commit(json!({})).await.expect(200);
+    assert_eq!(committed["offsets"], json!({topic.name(): {"0": 4}}));
     back.read(6).await;
 
     let back = topic.subscribe(same.clone()).await;
@@ -60,6 +58,26 @@ async fn uncommitted_records_come_again_when_a_client_subscribes_again() {
     let start = json!({"cursor": cursor(&back.subscribe_response)});
     let committed = back.commit(start).await.expect(200);
     assert_eq!(committed["offsets"], json!({topic.name(): {"0": 4}}));
+}
+
+#[tokio::test]
+async fn a_client_that_crashes_at_a_record_and_subscribes_again_commits_all_records_before_it() {
+    const FAILING: i64 = 37;
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 100).await;
+    let (mut session, same) = subscribe(&topic, json!({})).await;
+    for _ in 0..6 {
+        let mut after = cursor(&session.subscribe_response);
+        loop {
+            let polled = session.poll(json!({"after": after, "commit": true})).await;
+            if partition_offsets(polled.records()).contains(&(0, FAILING)) {
+                break;
+            }
+            after = cursor(&polled);
+        }
+        session = topic.subscribe(same.clone()).await;
+    }
+    assert_eq!(session.committed().await, BTreeMap::from([(0, FAILING)]));
 }
 
 #[tokio::test]
@@ -134,8 +152,9 @@ async fn what_was_acknowledged_is_committed_before_the_next_client_begins() {
     }
     let back = topic.subscribe(same.clone()).await;
     assert_eq!(back.committed().await, BTreeMap::from([(0, 5)]));
-    let polled = back.poll(five).await;
-    assert_eq!(partition_offsets(polled.records()), offsets_from(5, 5));
+    assert_eq!(partition_offsets(&back.read(4).await), offsets_from(5, 4));
+    let polled = back.poll(json!({"max_records": 1})).await;
+    assert_eq!(partition_offsets(polled.records()), offsets_from(9, 1));
 
     // A client with cursors has acknowledged the records before the last cursor that it has sent.
     let polled = back.poll(after_cursor(&cursor(&polled))).await;

@@ -83,3 +83,45 @@ async fn a_cursor_does_not_wait_for_a_response_that_nobody_takes() {
     let (rest, _) = read_after(&session, last.to_owned(), 1).await;
     assert_eq!(partition_offsets(&rest), [(0, 1)]);
 }
+
+#[tokio::test]
+async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without_a_cursor() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 30).await;
+    let session = topic.subscribe(json!({})).await;
+    let ten = json!({"max_records": 10});
+    let mut received = Vec::new();
+    while received.len() < 30 {
+        if !received.is_empty() {
+            // The client gives up when the whole response has reached its connection.
+            let mut connection = RawConnection::open(topic.client()).await;
+            connection.post(&session.path("consume"), &ten).await;
+            connection.read_response().await;
+            connection.reset();
+        }
+        let polled = session.poll(ten.clone()).await;
+        let offsets = partition_offsets(polled.records());
+        assert_eq!(offsets.first(), Some(&(0, received.len() as i64)));
+        received.extend(offsets);
+        session.commit(json!({})).await.expect(200);
+    }
+    assert_eq!(session.committed().await, BTreeMap::from([(0, 30)]));
+}
+
+/// haproxy ends its connections in this way.
+#[tokio::test]
+async fn a_reset_after_a_response_repeats_nothing() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 3).await;
+    let session = topic.subscribe(json!({"auto_commit": true})).await;
+    for offset in 0..3 {
+        let mut connection = RawConnection::open(topic.client()).await;
+        let one = json!({"max_records": 1});
+        connection.post(&session.path("consume"), &one).await;
+        let response = connection.read_response().await;
+        assert_eq!(response["records"][0]["offset"], offset);
+        // The node has seen the end of the response when it reports the position.
+        assert_eq!(session.positions().await, BTreeMap::from([(0, offset + 1)]));
+        connection.reset();
+    }
+}

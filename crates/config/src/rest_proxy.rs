@@ -16,12 +16,12 @@ section! {
         /// The server that your clients were written for. It decides whether a commit adds 1 to its
         /// offsets, and brings that server's [defaults](../guides/migrate.md#say-which-server-you-replace).
         /// With `karapace`, keys are partitioned by CRC32 instead of murmur2.
-        pub replaces: RestServer = one_of([
+        pub replaces: Option<RestServer> = one_of([
             ("confluent", RestServer::Confluent),
             ("strimzi", RestServer::Strimzi),
             ("karapace", RestServer::Karapace),
         ])
-        .default("confluent"),
+        .computed("as `\"confluent\"`, but a commit adds 1 only for an instance with `auto.commit.enable`", "confluent"),
         /// Whether `GET /` and `GET /topics` respond in this API even if `Accept` names none of its
         /// media types.
         pub default_api: bool = boolean().default(false),
@@ -41,9 +41,14 @@ section! {
 }
 
 impl RestProxySettings {
+    /// Returns `replaces`, or the server whose defaults apply if it is not set.
+    pub fn effective_server(&self) -> RestServer {
+        self.replaces.unwrap_or(RestServer::Confluent)
+    }
+
     /// Returns `poll_timeout`, or what applies if it is not set.
     pub fn effective_poll_timeout(&self) -> Duration {
-        self.poll_timeout.unwrap_or(match self.replaces {
+        self.poll_timeout.unwrap_or(match self.effective_server() {
             RestServer::Confluent => Duration::from_secs(1),
             RestServer::Strimzi => Duration::from_millis(100),
             RestServer::Karapace => Duration::from_secs(11),
@@ -53,7 +58,7 @@ impl RestProxySettings {
     /// Returns where the consumers of the replaced server start if nothing else is set. For Strimzi's
     /// bridge, this is the setting in the file that it ships with.
     pub fn default_offset_reset(&self) -> OffsetReset {
-        match self.replaces {
+        match self.effective_server() {
             RestServer::Confluent => OffsetReset::Latest,
             RestServer::Strimzi | RestServer::Karapace => OffsetReset::Earliest,
         }

@@ -58,3 +58,13 @@ async fn the_properties_of_the_node_are_the_defaults_of_its_consumers() {
     );
     assert_eq!(polled.await.expect(200).records()[0]["value"], "a");
 }
+
+#[tokio::test]
+async fn a_commit_adds_one_if_the_node_replaces_confluents_proxy() {
+    let (_node, topic) = start("[rest_proxy]\nreplaces = 'confluent'").await;
+    let instance = Instance::create(topic.client(), json!({})).await;
+    let last_read = json!({"offsets": [{"topic": topic.name(), "partition": 0, "offset": 0}]});
+    instance.post("/offsets", last_read).await.expect(200);
+    instance.subscribe(&[topic.name()]).await;
+    assert_eq!(instance.read_values(1).await, json!(["b"]));
+}

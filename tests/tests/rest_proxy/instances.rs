@@ -16,6 +16,12 @@ async fn write(kafka: &TestKafka, topic: &str, values: &[&str]) {
         .unwrap();
 }
 
+/// Returns the offsets that Kafka has for the group of the instance, in the order of the partitions.
+async fn committed(topic: &TestTopic, instance: &Instance) -> Vec<i64> {
+    let committed = topic.kafka().committed(&instance.group, topic.name()).await;
+    committed.unwrap().into_values().collect()
+}
+
 #[tokio::test]
 async fn an_instance_exists_from_its_creation_to_its_deletion() {
     let topic = TestTopic::create(1).await;
@@ -130,9 +136,7 @@ async fn a_commit_fails_if_a_reset_refuses_an_offset_unless_that_is_below_the_ta
     // The group is past this offset already, and a poll may have nothing newer to commit.
     let passed = json!({"partitions": [{"topic": topic.name(), "partition": 0, "offset": 0}]});
     instance.post("/offsets", passed).await.expect(200);
-    let committed = topic.kafka().committed(&instance.group, topic.name());
-    let committed: Vec<i64> = committed.await.unwrap().into_values().collect();
-    assert_eq!(committed, [1, 3]);
+    assert_eq!(committed(&topic, &instance).await, [1, 3]);
 }
 
 #[tokio::test]
@@ -150,8 +154,7 @@ async fn an_old_offset_for_an_empty_partition_of_a_recreated_topic_fails_no_comm
         instance.get("/records").await.response();
         let body = json!({"offsets": [last(0), last(1)]});
         let status = instance.post("/offsets", body).await.status();
-        let committed = topic.kafka().committed(&instance.group, topic.name());
-        let committed: Vec<i64> = committed.await.unwrap().into_values().collect();
+        let committed = committed(&topic, &instance).await;
         let is_done = status == Some(200) && committed == [3, 0];
         is_done.then_some(()).ok_or((status, committed))
     })
@@ -175,9 +178,8 @@ async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
         );
         let at = |partition, offset| json!({"topic": topic.name(), "partition": partition, "offset": offset, "metadata": "m"});
         for (body, stored) in [
-            (json!({"offsets": [at(0, 1), at(7, 1)]}), stored),
+            (json!({"offsets": [at(0, 1)]}), stored),
             (json!({"offsets": []}), stored),
-            (json!({"offsets": [at(7, 1)]}), stored),
             (json!({"partitions": [at(0, 2)]}), 2),
             (json!({}), 3),
         ] {
@@ -203,6 +205,100 @@ async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
         .map(check),
     )
     .await;
+}
+
+#[tokio::test]
+async fn a_commit_adds_nothing_unless_the_client_or_the_node_names_the_server() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 10).await;
+    let instance = Instance::create(topic.client(), json!({})).await;
+    for (sent, stored) in [(3, 3), (-1, 0)] {
+        let body = json!({"offsets": [{"topic": topic.name(), "partition": 0, "offset": sent}]});
+        instance.post("/offsets", body).await.expect(200);
+        assert_eq!(committed(&topic, &instance).await, [stored]);
+    }
+}
+
+#[tokio::test]
+async fn an_instance_that_is_no_member_resets_its_group_unless_that_has_members() {
+    let topic = TestTopic::create(1).await;
+    write(topic.kafka(), topic.name(), &["a", "b"]).await;
+    let settings = json!({"auto.commit.enable": false});
+    let instance = Instance::create(topic.client(), settings.clone()).await;
+    let stored = topic
+        .kafka()
+        .commit(&instance.group, topic.name(), [(0, 2)]);
+    stored.await.unwrap();
+    let commit = async |instance: &Instance, partition: i32, offset: i64| {
+        let at = json!({"topic": topic.name(), "partition": partition, "offset": offset});
+        instance.post("/offsets", json!({"offsets": [at]})).await
+    };
+    expect_error(commit(&instance, 7, -1).await, 404, 40402);
+    commit(&instance, 0, -1).await.expect(200);
+    instance.subscribe(&[topic.name()]).await;
+    assert_eq!(instance.read_values(2).await, json!(["a", "b"]));
+
+    let outsider = Instance::create_in(topic.client(), &instance.group, settings).await;
+    expect_error(commit(&outsider, 0, 1).await, 500, 50002);
+    assert_eq!(committed(&topic, &instance).await, [0]);
+}
+
+#[tokio::test]
+async fn an_offset_in_a_partition_that_a_member_does_not_hold_is_confirmed_only_if_it_is_stored() {
+    let own = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
+    own.write(0, 3).await;
+    let instance = Instance::create(own.client(), json!({"enable.auto.commit": false})).await;
+    let stored = other
+        .kafka()
+        .commit(&instance.group, other.name(), [(0, 5)]);
+    stored.await.unwrap();
+    instance.subscribe(&[own.name()]).await;
+    instance.read(3).await;
+    let commit = async |own_offset: i64, other_offset: i64| {
+        let at = |topic, offset| json!({"topic": topic, "partition": 0, "offset": offset});
+        let offsets = [at(own.name(), own_offset), at(other.name(), other_offset)];
+        instance.post("/offsets", json!({"offsets": offsets})).await
+    };
+    commit(1, 4).await.expect(204);
+    expect_error(commit(2, 6).await, 500, 50002);
+    expect_error(commit(3, 0).await, 500, 50002);
+    assert_eq!(committed(&own, &instance).await, [3]);
+    assert_eq!(committed(&other, &instance).await, [5]);
+}
+
+#[tokio::test]
+async fn a_seek_without_partitions_moves_all_that_the_instance_holds() {
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 2).await;
+    topic.write(1, 2).await;
+    let instance = Instance::create(topic.client(), json!({"auto.offset.reset": "latest"})).await;
+    let seek = async |part: &str| instance.post(part, json!({"partitions": []})).await;
+    expect_error(seek("/positions/beginning").await, 409, 40903);
+    instance.subscribe(&[topic.name()]).await;
+    seek("/positions/beginning").await.expect(204);
+    instance.read(4).await;
+
+    topic.write(0, 1).await;
+    seek("/positions/end").await.expect(204);
+    topic.write(0, 1).await;
+    assert_eq!(instance.read(1).await[0]["offset"], 3);
+}
+
+#[tokio::test]
+async fn a_response_comes_again_if_an_instance_that_has_committed_each_one_polls_without_a_commit()
+{
+    let topic = TestTopic::create(1).await;
+    write(topic.kafka(), topic.name(), &["a", "b", "c"]).await;
+    let settings = json!({"auto.commit.enable": true, "max.poll.records": 1});
+    let instance = Instance::create(topic.client(), settings).await;
+    instance.subscribe(&[topic.name()]).await;
+    for (value, commits) in [("a", true), ("b", false), ("b", true), ("c", true)] {
+        assert_eq!(instance.read_values(1).await, json!([value]));
+        if commits {
+            instance.post("/offsets", Value::Null).await.expect(200);
+        }
+    }
 }
 
 #[tokio::test]

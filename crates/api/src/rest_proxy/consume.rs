@@ -1,4 +1,4 @@
-//! Polls a consumer instance, commits its offsets, and moves it to others.
+//! Polls a consumer instance, and moves it to other offsets.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -8,21 +8,20 @@ use actix_web::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use sluice_actors::{
-    Commit, MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError,
-};
+use sluice_actors::{MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
+use sluice_cluster::operations::Addressed;
 use sluice_cluster::ownership;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
-use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
-use sluice_types::{Offsets, PartitionMap, RecordRef, RestInstance, RestServer, SessionSpec};
+use sluice_types::{PartitionMap, RecordRef, RestInstance, RestServer, SessionSpec};
+use tokio::time::sleep;
 
-use super::errors::{Numbered, REFUSED, illegal_state};
-use super::input::{Position, TimePosition, accepted_formats, format_name, read};
+use super::errors::illegal_state;
+use super::input::{Position, TimePosition, accepted_formats, format_name, offsets_of, read};
 use super::instances::{
-    MAX_WAIT_MS, ToInstance, is_assigned, is_subscribed, path_instance, read_partitions,
-    settings_of,
+    GetAssignment, GetSubscription, MAX_WAIT_MS, ToInstance, is_assigned, is_subscribed,
+    path_instance, read_partitions, settings_of,
 };
 use super::writing::json_dialect;
 use crate::prelude::*;
@@ -32,6 +31,8 @@ const DEFAULT_MAX_BYTES: u64 = 1 << 20;
 const MAX_BYTES: u64 = 64 << 20;
 /// How long a seek waits for the group to assign its partitions.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often a seek in all partitions asks whether there are some.
+const ASSIGNMENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Strimzi's bridge and Karapace pass `fetch.min.bytes` on to Kafka, which waits for this long by
 /// default (`fetch.max.wait.ms`). Confluent's proxy waits for `consumer.request.timeout.ms`.
 const FETCH_MAX_WAIT: Duration = Duration::from_millis(500);
@@ -232,118 +233,6 @@ pub(super) async fn poll(request: &mut RequestContext) -> Result<Reply, Problem>
     }
 }
 
-/// The offsets of a commit. `partitions` is the form of Redpanda's proxy.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SentOffsets {
-    offsets: Option<Vec<Position>>,
-    partitions: Option<Vec<Position>>,
-}
-
-/// If a partition is named more than once, the last offset counts.
-fn offsets_of(positions: &[Position], added: i64) -> Result<Offsets, Problem> {
-    let offsets = positions.iter().map(|position| {
-        let number = position.offset.and_then(|it| it.0.checked_add(added));
-        let offset = number
-            .filter(|it| *it <= ApiOffset::MAX)
-            .and_then(|it| Offset::new(it).ok());
-        let offset = offset
-            .ok_or_else(|| invalid_field("offset", "is required, and must not be negative"))?;
-        Ok((position.at(), offset))
-    });
-    offsets.collect()
-}
-
-pub(super) async fn commit(request: &mut RequestContext) -> Result<Reply, Problem> {
-    let to = ToInstance::in_path(request)?;
-    let sent: SentOffsets = read(request).await?;
-    Ok(match request.call_owner(to, sent).await? {
-        RestServer::Confluent => Reply::new(JSON, "[]"),
-        RestServer::Strimzi | RestServer::Karapace => Reply::no_content(),
-    })
-}
-
-/// Commits the offsets, and returns the server that the instance imitates.
-impl OwnerCall for SentOffsets {
-    const NAME: &'static str = "instance/commit";
-
-    type To = ToInstance;
-    type Output = RestServer;
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
-        let session = here.target;
-        let server = settings_of(session)?.server;
-        let what = match (&self.offsets, &self.partitions) {
-            (Some(_), Some(_)) => {
-                return Err(invalid_field("partitions", "cannot be combined with offsets").into());
-            }
-            (Some(next), None) if server == RestServer::Strimzi => {
-                Commit::Held(offsets_of(next, 0)?)
-            }
-            (Some(last_read), None) => Commit::Incremented(offsets_of(last_read, 1)?),
-            (None, Some(next)) => Commit::Held(offsets_of(next, 0)?),
-            (None, None) => Commit::Delivered,
-        };
-        if !matches!(&what, Commit::Held(offsets) | Commit::Incremented(offsets) if offsets.is_empty())
-        {
-            match session.handle().commit(what, here.call.deadline()).await {
-                Ok(committed) if committed.not_assigned.is_empty() => {}
-                // A success would confirm all offsets. Confluent's proxy reports a `CommitFailedException` with
-                // this number.
-                Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
-                    let detail = "At least one offset was not committed, because it may be from before the group's offsets were reset or the topic was created again. Poll again, and commit the records that you get then.";
-                    return Err(illegal_state(detail).numbered(REFUSED).into());
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(server)
-    }
-}
-
-pub(super) async fn committed(request: &mut RequestContext) -> Result<Reply, Problem> {
-    let to = ToInstance::in_path(request)?;
-    let named = read_partitions(request).await?;
-    let offsets = request.call_owner(to, GetCommitted(named)).await?;
-    Reply::json(&json!({"offsets": offsets}))
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct GetCommitted(Partitions);
-
-impl OwnerCall for GetCommitted {
-    const NAME: &'static str = "instance/offsets";
-
-    type To = ToInstance;
-    type Output = Vec<Value>;
-
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
-        let caller = here.call.caller();
-        let admin = Admin {
-            kafka: &here.node.kafka,
-            identity: caller.kafka_identity(),
-            deadline: here.call.deadline(),
-        };
-        let group = here.target.handle().spec().group_id.clone();
-        let committed = admin.committed(group, None).await?;
-        let is_visible =
-            |at: &TopicPartition| !at.topic.is_reserved() && caller.can_read_some(&at.topic);
-        let offsets = self.0.iter().filter(is_visible).filter_map(|at| {
-            let (offset, metadata) = committed.get(&at)?;
-            Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
-        });
-        Ok(offsets.collect())
-    }
-}
-
 /// The targets of a seek. `partitions` is the form of Redpanda's proxy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -360,7 +249,7 @@ pub(super) async fn seek(request: &mut RequestContext) -> Result<Reply, Problem>
     if positions.is_none() && sent.timestamps.is_none() {
         return Err(invalid_field("offsets", "or timestamps is required"));
     }
-    let offsets = offsets_of(&positions.unwrap_or_default(), 0)?;
+    let offsets = offsets_of(&positions.unwrap_or_default(), Some)?;
     let by_offset = offsets
         .iter()
         .map(|(at, offset)| (at, SeekTarget::Offset(*offset)));
@@ -380,14 +269,45 @@ pub(super) async fn seek_to_end(request: &mut RequestContext) -> Result<Reply, P
     seek_named(request, SeekTarget::Latest).await
 }
 
+/// As for Java's consumer, no partitions stand for all that the instance holds.
 async fn seek_named(request: &mut RequestContext, target: SeekTarget) -> Result<Reply, Problem> {
     let to = ToInstance::in_path(request)?;
     let named = read_partitions(request).await?;
-    let targets = named.iter().map(|at| (at, target));
-    request
-        .call_owner(to, SeekWhenAssigned(targets.collect()))
-        .await?;
+    let seek_in = |all: Partitions| SeekWhenAssigned(all.iter().map(|at| (at, target)).collect());
+    let is_for_all = named.is_empty();
+    let mut seek = request.admit_call(to, seek_in(named)).await?;
+    if is_for_all {
+        seek.arguments = seek_in(await_partitions(request).await?);
+    }
+    request.send_admitted(&seek).await?;
     Ok(Reply::no_content())
+}
+
+/// Returns the partitions of the instance as soon as it has some. In a group with other members, it
+/// gets them only in the second round of the rebalance.
+async fn await_partitions(request: &mut RequestContext) -> Result<Partitions, Problem> {
+    let subscription = Addressed {
+        to: ToInstance::in_path(request)?,
+        arguments: GetSubscription,
+    };
+    let has_topics = request.send_admitted(&subscription).await?["topics"] != json!([]);
+    let assignment = Addressed {
+        to: subscription.to,
+        arguments: GetAssignment,
+    };
+    let until = Deadline::after(ASSIGNMENT_TIMEOUT);
+    loop {
+        let held = request.send_admitted(&assignment).await?;
+        if !held.is_empty() {
+            return Ok(held);
+        }
+        if !has_topics || until.remaining().is_zero() {
+            return Err(illegal_state(
+                "The instance holds no partitions, so none was moved.",
+            ));
+        }
+        sleep(ASSIGNMENT_CHECK_INTERVAL).await;
+    }
 }
 
 /// A seek that waits for the partitions. Clients seek right after they have subscribed, when the group

@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use sluice_http::input::json::error_reason;
+use sluice_types::Offsets;
 
 use crate::prelude::*;
 
@@ -279,7 +280,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
 pub(super) struct Position {
     topic: TopicName,
     partition: Lenient<PartitionNumber>,
-    pub(super) offset: Option<Lenient<i64>>,
+    offset: Option<Lenient<i64>>,
     /// Dropped, because Sluice stores its own with a commit.
     #[serde(rename = "metadata", skip_serializing)]
     _metadata: Option<Value>,
@@ -292,6 +293,24 @@ impl Position {
             partition: self.partition.0.0,
         }
     }
+}
+
+/// Returns the offsets that `convert` makes of the sent numbers. If a partition is named more than
+/// once, the last one counts.
+pub(super) fn offsets_of(
+    positions: &[Position],
+    convert: fn(i64) -> Option<i64>,
+) -> Result<Offsets, Problem> {
+    let offsets = positions.iter().map(|position| {
+        let number = position.offset.and_then(|it| convert(it.0));
+        let offset = number
+            .filter(|it| *it <= ApiOffset::MAX)
+            .and_then(|it| Offset::new(it).ok());
+        let offset = offset
+            .ok_or_else(|| invalid_field("offset", "is required, and must not be negative"))?;
+        Ok((position.at(), offset))
+    });
+    offsets.collect()
 }
 
 /// A partition, and the time to which a seek moves it.

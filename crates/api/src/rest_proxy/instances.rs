@@ -19,7 +19,7 @@ use sluice_types::{
     AssignmentMode, InstanceName, IsolationLevel, OffsetReset, PartitionMap, ProtobufJson,
     RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
 };
-use uuid::Uuid;
+use uuid::{Builder, Uuid, Version};
 
 use super::errors::{Numbered, illegal_state};
 use super::input::{EmbeddedFormat, Lenient, Position, parameter, read};
@@ -38,6 +38,19 @@ pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 pub(super) fn settings_of(session: &LocalSession) -> Result<RestInstance, Error> {
     let settings = session.handle().spec().options.rest_instance;
     settings.ok_or(Error::ConsumerNotFound)
+}
+
+/// Returns whether neither the configuration nor the client has said that the instance's server is
+/// Confluent's.
+pub(super) fn is_server_assumed(settings: RestInstance) -> bool {
+    settings.request.get_version() == Some(Version::Custom)
+}
+
+/// Marks the id of the request that creates an instance, for [`is_server_assumed`]. A node of 0.1.0 can
+/// store and forward this mark, whereas it would refuse another field.
+fn mark_server_as_assumed(request: Uuid) -> Uuid {
+    let marked = Builder::from_bytes(request.into_bytes()).with_version(Version::Custom);
+    marked.into_uuid()
 }
 
 #[derive(Deserialize)]
@@ -83,7 +96,7 @@ impl NewInstance {
         let name: InstanceName = parse_text(&name).map_err(|it| invalid_field("name", it))?;
         let id = request.own_session(ConsumerId::of_instance(&group, &name));
         let state = request.state();
-        let replaces = state.config.rest_proxy.replaces;
+        let replaces = state.config.rest_proxy.effective_server();
         // Adding 1 by mistake loses a record, so Strimzi's name counts first.
         let is_strimzi = body.enable_auto_commit.is_some()
             || (body.auto_commit_enable.is_none()
@@ -93,6 +106,9 @@ impl NewInstance {
             RestServer::Karapace => RestServer::Karapace,
             RestServer::Confluent | RestServer::Strimzi => RestServer::Confluent,
         };
+        let is_assumed = !is_strimzi
+            && body.auto_commit_enable.is_none()
+            && state.config.rest_proxy.replaces.is_none();
         let defaults = &state.config.defaults;
         let wait_ms = match body.wait_ms.map(|it| u64::try_from(it.0)) {
             // On Strimzi's bridge, the setting limits requests to Kafka, and not polls.
@@ -110,7 +126,11 @@ impl NewInstance {
                 .min_bytes
                 .and_then(|it| u32::try_from(it.0).ok())
                 .unwrap_or(defaults.fetch_min_bytes),
-            request: uuid,
+            request: if is_assumed {
+                mark_server_as_assumed(uuid)
+            } else {
+                uuid
+            },
         };
         let auto_offset_reset = match body.offset_reset.as_deref() {
             Some("earliest" | "smallest") => OffsetReset::Earliest,

@@ -4,7 +4,8 @@
 //! metadata.rs   v2: brokers, topics, partitions and their offsets
 //! produce.rs    v2: writes records
 //! instances.rs  v2: creates and deletes consumer instances, and chooses what they read
-//! consume.rs    v2: polls an instance, commits and seeks
+//! consume.rs    v2: polls an instance, and seeks
+//! commit.rs     v2: commits the offsets of an instance
 //! resources.rs  v3: clusters, topics, consumer groups and their lag
 //! records.rs    v3: writes records, also as a stream
 //! writing.rs    converts and sends the records of both versions
@@ -14,6 +15,7 @@
 //! The OpenAPI document leaves these routes out: Confluent's describes them, and
 //! `docs/reference/rest-proxy.md` lists them.
 
+mod commit;
 mod consume;
 mod errors;
 mod input;
@@ -85,8 +87,8 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     PeerRoute::call::<instances::Assign>(WhenBusy::Refuse(Activity::Other)),
     PeerRoute::call::<instances::GetAssignment>(WhenBusy::Refuse(Activity::Other)),
     PeerRoute::call::<consume::PollRecords>(WhenBusy::Refuse(Activity::Poll)),
-    PeerRoute::call::<consume::SentOffsets>(WhenBusy::Acknowledge),
-    PeerRoute::call::<consume::GetCommitted>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<commit::SentOffsets>(WhenBusy::Acknowledge),
+    PeerRoute::call::<commit::GetCommitted>(WhenBusy::Refuse(Activity::Other)),
     PeerRoute::call::<consume::SeekWhenAssigned>(WhenBusy::Refuse(Activity::Other)),
 ];
 
@@ -110,8 +112,8 @@ static V2_ROUTES: [&sluice_http::route::Route; 24] = [
     operation!(GET instance!("/assignments"), Read View, serve_routed(instances::assignment)),
     operation!(POST instance!("/assignments"), Write Assign, serve_routed(instances::assign)),
     operation!(GET instance!("/records"), Poll Consume, serve_routed(consume::poll), when_busy: Refuse(Poll)),
-    operation!(GET instance!("/offsets"), Read View, serve_routed(consume::committed)),
-    operation!(POST instance!("/offsets"), Write Commit, serve_routed(consume::commit), when_busy: Acknowledge),
+    operation!(GET instance!("/offsets"), Read View, serve_routed(commit::committed)),
+    operation!(POST instance!("/offsets"), Write Commit, serve_routed(commit::commit), when_busy: Acknowledge),
     operation!(POST instance!("/positions"), Write Seek, serve_routed(consume::seek)),
     operation!(POST instance!("/positions/beginning"), Write Seek, serve_routed(consume::seek_to_beginning)),
     operation!(POST instance!("/positions/end"), Write Seek, serve_routed(consume::seek_to_end)),

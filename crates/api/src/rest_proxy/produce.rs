@@ -286,7 +286,7 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     let outcomes = send(request, &topic, records, input.buffered).await?;
     let config = &request.state().config;
     // Only Confluent's entries have `"error": null`.
-    let has_nulls = config.rest_proxy.replaces == RestServer::Confluent;
+    let has_nulls = config.rest_proxy.effective_server() == RestServer::Confluent;
     let has_many = outcomes.len() > config.limits.produce_records;
     // So many sentences would be far larger than the request.
     let describe = |error: &RecordError| {

@@ -86,7 +86,7 @@ pub(super) async fn check_subject(
     let detail =
         format!("The schema {id} for the {part} is not a version of the subject {subject}.");
     let problem = Problem::new(Code::SchemaNotFound, detail);
-    Err(match request.state().config.rest_proxy.replaces {
+    Err(match request.state().config.rest_proxy.effective_server() {
         RestServer::Karapace => problem,
         RestServer::Confluent | RestServer::Strimzi => problem.numbered(42207),
     })
@@ -167,7 +167,7 @@ pub(super) async fn convert(
     let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
     let has_json_keys = matches!(key.format, Format::Json | Format::JsonSchema);
     let mut sent = std::mem::take(records);
-    let server = request.state().config.rest_proxy.replaces;
+    let server = request.state().config.rest_proxy.effective_server();
     let sent_bytes = key_bytes(&sent);
     let preparing = work::by_size(
         request.caller().sharing_principal(),
@@ -211,7 +211,7 @@ pub(super) async fn send(
 ) -> Result<Vec<RecordOutcome>, Problem> {
     let producers = request.producers(topic)?;
     let deadline = request.times().work_deadline;
-    if request.state().config.rest_proxy.replaces == RestServer::Karapace {
+    if request.state().config.rest_proxy.effective_server() == RestServer::Karapace {
         // librdkafka's default partitioner, `consistent_random`.
         let count = producers.partition_count(topic, deadline).await?;
         for record in records

@@ -107,7 +107,7 @@ impl RawConnection {
     /// If the node has closed the connection.
     pub async fn post_partial(&mut self, path: &str, part: &str, length: usize) {
         let head = format!(
-            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
              content-length: {length}\r\n\r\n"
         );
         self.send(&head).await;
@@ -119,7 +119,7 @@ impl RawConnection {
     /// # Panics
     /// If the node has closed the connection.
     pub async fn get(&mut self, path: &str) {
-        let request = format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         self.send(&request).await;
     }
 

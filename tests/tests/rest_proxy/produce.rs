@@ -344,7 +344,7 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
         .await
         .unwrap();
     let head = format!(
-        "POST /v3/clusters/c/topics/{}/records HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n",
+        "POST /v3/clusters/c/topics/{}/records HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n",
         topic.name()
     );
     stream.write_all(head.as_bytes()).await.unwrap();

@@ -103,7 +103,24 @@ pub struct RestInstance {
     pub min_bytes: u32,
     /// A value that differs in each request that creates an instance. So a second one with the same
     /// name is refused, while a second attempt of the same request finds its session.
+    ///
+    /// Its UUID version is 8 instead of 4 if [the server is assumed](Self::is_server_assumed). Unlike
+    /// another field or variant, a node of 0.1.0 can store and forward that, so instances can be
+    /// created during an upgrade and survive a rollback.
     pub request: Uuid,
+}
+
+impl RestInstance {
+    /// Returns whether `server` is only the default, because neither the configuration nor the client
+    /// has named one.
+    pub fn is_server_assumed(&self) -> bool {
+        self.request.get_version() == Some(uuid::Version::Custom)
+    }
+
+    pub fn mark_server_as_assumed(&mut self) {
+        let request = uuid::Builder::from_bytes(self.request.into_bytes());
+        self.request = request.with_version(uuid::Version::Custom).into_uuid();
+    }
 }
 
 /// A server whose clients use the REST Proxy's API.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | holds | committed by the session |
 //! | does not hold, and it is no member of its group | passed to Kafka, which takes it if the group is empty |
-//! | does not hold, although it is a member | left to the partition's owner, and confirmed only if the group has reached it |
+//! | does not hold, although it is a member | left to the partition's owner, and confirmed only if it adds nothing to the group's commits |
 
 use sluice_actors::{Commit, SessionError};
 use sluice_cluster::reset_offsets::partitions_of;
@@ -14,7 +14,7 @@ use sluice_types::{Offsets, RestInstance, RestServer};
 
 use super::errors::{Numbered, REFUSED, illegal_state};
 use super::input::{Position, offsets_of, read};
-use super::instances::{ToInstance, is_assigned, is_server_assumed, read_partitions, settings_of};
+use super::instances::{ToInstance, is_assigned, read_partitions, settings_of};
 use crate::prelude::*;
 
 /// The offsets of a commit. `partitions` is the form of Redpanda's proxy.
@@ -36,7 +36,7 @@ impl SentOffsets {
             (Some(next), None) if settings.server == RestServer::Strimzi => as_sent(next),
             // Adding 1 by mistake skips a record, and not adding it repeats one. -1 is the last record
             // of a client that has read none.
-            (Some(either), None) if is_server_assumed(settings) => {
+            (Some(either), None) if settings.is_server_assumed() => {
                 let offset = |sent| Some(if sent == -1 { 0 } else { sent });
                 offsets_of(either, offset).map(Commit::Held)
             }
@@ -46,6 +46,12 @@ impl SentOffsets {
             (None, Some(next)) => as_sent(next),
             (None, None) => Ok(Commit::Delivered),
         }
+    }
+
+    /// Returns whether the client wants its group to read a partition from the first record.
+    fn starts_over(&self) -> bool {
+        let mut positions = self.offsets.iter().flatten();
+        positions.any(Position::is_before_first_record)
     }
 }
 
@@ -94,7 +100,7 @@ impl OwnerCall for SentOffsets {
         if is_assigned(session) || session.handle().spec().topics.is_empty() {
             commit_from_outside(&here, remaining).await?;
         } else {
-            require_reached(&here, &remaining).await?;
+            require_reached(&here, &remaining, self.starts_over()).await?;
         }
         Ok(settings.server)
     }
@@ -160,15 +166,20 @@ async fn require_existing(admin: &Admin<'_>, offsets: &Offsets) -> Result<(), Ka
 /// Succeeds if the group's commits cover these offsets of other members' partitions.
 ///
 /// kafka-bridge-client sends the last offset of every partition that it has ever read. Kafka would store
-/// them, and so undo the commits of the partitions' owners.
-async fn require_reached(here: &Here<'_, ToInstance>, offsets: &Offsets) -> Result<(), CallError> {
-    let group = here.target.handle().spec().group_id.clone();
+/// them, and so undo the commits of the partitions' owners. Refusing them would fail all its commits
+/// after a rebalance. So an offset below the group's is refused only if it cannot be such a leftover.
+async fn require_reached(
+    here: &Here<'_, ToInstance>,
+    offsets: &Offsets,
+    starts_over: bool,
+) -> Result<(), CallError> {
+    let spec = here.target.handle().spec();
+    let group = spec.group_id.clone();
     let partitions = offsets.iter().map(|(at, _)| at);
     let visible = partitions.filter(|at| is_visible(here, at)).collect();
     let stored = admin_of(here).committed(group, Some(visible)).await?;
     let is_reached = |at: &TopicPartition, sent: Offset| match stored.get(at) {
-        // No record precedes this offset, so the client wants the group to go back.
-        Some((offset, _)) if sent == Offset::ZERO => *offset == sent,
+        Some((offset, _)) if starts_over || !spec.topics.contains(&at.topic) => *offset == sent,
         Some((offset, _)) => *offset >= sent,
         None => false,
     };

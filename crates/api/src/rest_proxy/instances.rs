@@ -19,7 +19,7 @@ use sluice_types::{
     AssignmentMode, InstanceName, IsolationLevel, OffsetReset, PartitionMap, ProtobufJson,
     RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
 };
-use uuid::{Builder, Uuid, Version};
+use uuid::Uuid;
 
 use super::errors::{Numbered, illegal_state};
 use super::input::{EmbeddedFormat, Lenient, Position, parameter, read};
@@ -38,19 +38,6 @@ pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 pub(super) fn settings_of(session: &LocalSession) -> Result<RestInstance, Error> {
     let settings = session.handle().spec().options.rest_instance;
     settings.ok_or(Error::ConsumerNotFound)
-}
-
-/// Returns whether neither the configuration nor the client has said that the instance's server is
-/// Confluent's.
-pub(super) fn is_server_assumed(settings: RestInstance) -> bool {
-    settings.request.get_version() == Some(Version::Custom)
-}
-
-/// Marks the id of the request that creates an instance, for [`is_server_assumed`]. A node of 0.1.0 can
-/// store and forward this mark, whereas it would refuse another field.
-fn mark_server_as_assumed(request: Uuid) -> Uuid {
-    let marked = Builder::from_bytes(request.into_bytes()).with_version(Version::Custom);
-    marked.into_uuid()
 }
 
 #[derive(Deserialize)]
@@ -115,7 +102,7 @@ impl NewInstance {
             Some(Ok(millis)) if replaces != RestServer::Strimzi => millis.min(MAX_WAIT_MS),
             _ => state.config.rest_proxy.effective_poll_timeout().as_millis() as u64,
         };
-        let settings = RestInstance {
+        let mut settings = RestInstance {
             server,
             wait_ms,
             max_records: body
@@ -126,12 +113,11 @@ impl NewInstance {
                 .min_bytes
                 .and_then(|it| u32::try_from(it.0).ok())
                 .unwrap_or(defaults.fetch_min_bytes),
-            request: if is_assumed {
-                mark_server_as_assumed(uuid)
-            } else {
-                uuid
-            },
+            request: uuid,
         };
+        if is_assumed {
+            settings.mark_server_as_assumed();
+        }
         let auto_offset_reset = match body.offset_reset.as_deref() {
             Some("earliest" | "smallest") => OffsetReset::Earliest,
             Some("latest" | "largest") => OffsetReset::Latest,

@@ -5,38 +5,31 @@
 //! probably lost the latest one. That response is delivered once more.
 //!
 //! ```text
-//!   response ─► commit ─► response ─► poll ─► the same records ─► commit   the pattern holds
-//!                                                              └► poll     the pattern has ended
+//!   response ─► commit ─► response ─► commit ─► response ─► poll ─► the same records
+//!   response ─► commit ─► response ─► poll ─► the next records, and never a repeat
 //! ```
 //!
 //! A connection that is reset is no such sign. A client that closes its connection with the response
 //! unread resets it, but so does haproxy, within a millisecond of a response that it has passed on.
 
+/// How many responses in a row a client must commit before a missing commit means a loss. One is too
+/// few: a client that commits every n-th response, or on a timer, often begins with a commit.
+const REQUIRED_COMMITS: u8 = 2;
+
 /// Whether the client of a session commits after each response with records.
 pub(super) struct CommitPattern {
     /// How many more responses the client must commit before a missing commit means a loss. `None`
     /// once it has continued without a commit.
-    missing_proof: Option<u8>,
+    missing_commits: Option<u8>,
     /// Whether the latest response went to a poll without a cursor, and nothing has followed it.
     awaits_commit: bool,
-    /// Whether a response was repeated since the last commit.
-    has_repeated: bool,
 }
 
 impl CommitPattern {
-    pub(super) fn of_new_client() -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            missing_proof: Some(1),
+            missing_commits: Some(REQUIRED_COMMITS),
             awaits_commit: false,
-            has_repeated: false,
-        }
-    }
-
-    /// The client may commit at intervals, one of which ends with this owner's first response.
-    pub(super) fn after_earlier_owner() -> Self {
-        Self {
-            missing_proof: Some(2),
-            ..Self::of_new_client()
         }
     }
 
@@ -48,9 +41,8 @@ impl CommitPattern {
     /// Notes a commit request, whatever its offsets and its result are.
     pub(super) fn note_commit(&mut self) {
         if std::mem::take(&mut self.awaits_commit) {
-            self.missing_proof = self.missing_proof.map(|count| count.saturating_sub(1));
+            self.missing_commits = self.missing_commits.map(|count| count.saturating_sub(1));
         }
-        self.has_repeated = false;
     }
 
     /// Expects no commit of the latest response, because something else decides where reading
@@ -62,7 +54,7 @@ impl CommitPattern {
     /// Notes a change of what the session reads. The REST Proxy's API commits before that, which
     /// proves nothing about its client.
     pub(super) fn note_subscription_change(&mut self) {
-        self.missing_proof = self.missing_proof.map(|count| count.max(1));
+        self.missing_commits = self.missing_commits.and(Some(REQUIRED_COMMITS));
     }
 
     /// Notes a poll without a cursor, and returns whether the latest response must be repeated.
@@ -70,12 +62,9 @@ impl CommitPattern {
         if !std::mem::take(&mut self.awaits_commit) {
             return false;
         }
-        let is_lost = self.missing_proof == Some(0) && !self.has_repeated;
-        if is_lost {
-            self.has_repeated = true;
-        } else {
-            self.missing_proof = None;
-        }
+        let is_lost = self.missing_commits == Some(0);
+        // The count begins again, so a client that has only changed its rhythm gets a single repeat.
+        self.missing_commits = is_lost.then_some(REQUIRED_COMMITS);
         is_lost
     }
 }
@@ -86,7 +75,8 @@ mod tests {
 
     /// Each character is a response and what follows it before the next poll: `c` a commit, `-`
     /// nothing, `s` a seek, and `t` a commit and a change of topics. Marks repeated ones with `R`.
-    fn repeats(mut pattern: CommitPattern, responses: &str) -> String {
+    fn repeats(responses: &str) -> String {
+        let mut pattern = CommitPattern::new();
         let mark = |event| {
             pattern.note_response();
             match event {
@@ -104,22 +94,21 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_commit_repeats_a_response_once_if_all_earlier_ones_were_committed() {
-        for (responses, expected) in [
-            ("c-cc-c", "cRccRc"),
-            ("cs-c", "csRc"),
-            ("c---c-", "cR--c-"),
-            ("-cc-c-", "-cc-c-"),
-            ("t-c-", "t-c-"),
-        ] {
-            assert_eq!(repeats(CommitPattern::of_new_client(), responses), expected);
+    fn a_missing_commit_repeats_a_response_if_all_earlier_ones_were_committed() {
+        assert_eq!(repeats("cc-cc-ccc-"), "ccRccRcccR");
+        assert_eq!(repeats("ccs-c"), "ccsRc");
+    }
+
+    #[test]
+    fn a_client_that_commits_at_intervals_gets_no_repeat() {
+        for responses in ["c-c-c-c-", "c--c--c--", "-ccc-ccc-", "c-ccc-", "ct-ccc-"] {
+            assert_eq!(repeats(responses), responses);
         }
     }
 
     #[test]
-    fn a_client_that_commits_at_intervals_gets_no_repeat_from_the_next_owner() {
-        let repeats = |responses| repeats(CommitPattern::after_earlier_owner(), responses);
-        assert_eq!(repeats("c--c--"), "c--c--");
-        assert_eq!(repeats("cc-c"), "ccRc");
+    fn a_client_that_stops_committing_each_response_gets_one_repeat() {
+        assert_eq!(repeats("cc--ccc-"), "ccR-ccc-");
+        assert_eq!(repeats("cc-c-ccc-"), "ccRc-ccc-");
     }
 }

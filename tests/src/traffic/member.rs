@@ -130,7 +130,8 @@ impl TrafficMember {
     /// Polls once, and sometimes commits.
     pub async fn poll_and_commit(&mut self) {
         self.poll(self.poll_timeout_ms()).await;
-        // If a client without cursors commits after each response, one that it leaves out comes again.
+        // By chance, it could commit two responses in a row and leave out the next. Without cursors,
+        // that is the sign of a lost response.
         let may_commit =
             self.commit_policy != CommitPolicy::Offsets || self.uncommitted_responses > 1;
         if self.rng.below(3) == 0 && may_commit {

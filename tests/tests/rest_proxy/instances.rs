@@ -260,11 +260,43 @@ async fn an_offset_in_a_partition_that_a_member_does_not_hold_is_confirmed_only_
         let offsets = [at(own.name(), own_offset), at(other.name(), other_offset)];
         instance.post("/offsets", json!({"offsets": offsets})).await
     };
-    commit(1, 4).await.expect(204);
+    commit(1, 5).await.expect(204);
     expect_error(commit(2, 6).await, 500, 50002);
-    expect_error(commit(3, 0).await, 500, 50002);
+    expect_error(commit(3, 4).await, 500, 50002);
     assert_eq!(committed(&own, &instance).await, [3]);
     assert_eq!(committed(&other, &instance).await, [5]);
+}
+
+#[tokio::test]
+async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_start_it_over() {
+    let topic = TestTopic::create(2).await;
+    let first = Instance::create(topic.client(), json!({"auto.commit.enable": false})).await;
+    let settings = json!({"auto.commit.enable": false});
+    let second = Instance::create_in(topic.client(), &first.group, settings).await;
+    topic.write(0, 5).await;
+    topic.write(1, 5).await;
+    let stored = topic
+        .kafka()
+        .commit(&first.group, topic.name(), [(0, 3), (1, 3)]);
+    stored.await.unwrap();
+    first.subscribe(&[topic.name()]).await;
+    second.subscribe(&[topic.name()]).await;
+    let foreign = eventually(DEADLINE, "each member has a partition", async || {
+        let own = first.get("/assignments").await.expect(200)["partitions"].clone();
+        let other = second.get("/assignments").await.expect(200)["partitions"].clone();
+        let is_shared = [&own, &other].map(|it| it.as_array().unwrap().len()) == [1, 1];
+        let foreign = other[0]["partition"].clone();
+        is_shared.then_some(foreign).ok_or((own, other))
+    })
+    .await;
+    let commit = async |offset: i64| {
+        let at = json!({"topic": topic.name(), "partition": foreign, "offset": offset});
+        first.post("/offsets", json!({"offsets": [at]})).await
+    };
+    commit(0).await.expect(200);
+    expect_error(commit(-1).await, 500, 50002);
+    expect_error(commit(4).await, 500, 50002);
+    assert_eq!(committed(&topic, &first).await, [3, 3]);
 }
 
 #[tokio::test]
@@ -293,7 +325,7 @@ async fn a_response_comes_again_if_an_instance_that_has_committed_each_one_polls
     let settings = json!({"auto.commit.enable": true, "max.poll.records": 1});
     let instance = Instance::create(topic.client(), settings).await;
     instance.subscribe(&[topic.name()]).await;
-    for (value, commits) in [("a", true), ("b", false), ("b", true), ("c", true)] {
+    for (value, commits) in [("a", true), ("b", true), ("c", false), ("c", true)] {
         assert_eq!(instance.read_values(1).await, json!([value]));
         if commits {
             instance.post("/offsets", Value::Null).await.expect(200);

@@ -216,16 +216,6 @@ impl SessionActor {
         let setup = Setup::new(env, &request);
         let handover = request.metadata.pending_handover.as_ref();
         let idle_time = handover.map_or(Duration::ZERO, |handover| handover.idle_time);
-        // An instance of the REST Proxy's API is also opened again to get its first topics.
-        let may_have_responded = match setup.spec.options.rest_instance {
-            Some(_) => handover.is_some_and(|handover| !handover.start_overrides.is_empty()),
-            None => request.is_takeover,
-        };
-        let commit_pattern = if may_have_responded {
-            CommitPattern::after_earlier_owner()
-        } else {
-            CommitPattern::of_new_client()
-        };
         let mut member = setup.create_member(request.metadata);
         let mut partition_check = PartitionCheck::default();
         if request.is_takeover {
@@ -254,7 +244,7 @@ impl SessionActor {
             schemas: Schemas::new(&setup),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
-            commit_pattern,
+            commit_pattern: CommitPattern::new(),
             pace: Pace::new(limit, setup.spec.session_timeout),
             idle_timer: IdleTimer::with_elapsed(idle_time),
             deadline_timer: SingleTimer::default(),

@@ -87,16 +87,17 @@ async fn a_cursor_does_not_wait_for_a_response_that_nobody_takes() {
 #[tokio::test]
 async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without_a_cursor() {
     let topic = TestTopic::create(1).await;
-    topic.write(0, 30).await;
+    topic.write(0, 60).await;
     let session = topic.subscribe(json!({})).await;
     let ten = json!({"max_records": 10});
     let mut received = Vec::new();
-    while received.len() < 30 {
-        if !received.is_empty() {
+    for number in 0..6 {
+        if number == 2 || number == 4 {
             // The client gives up when the whole response has reached its connection.
             let mut connection = RawConnection::open(topic.client()).await;
             connection.post(&session.path("consume"), &ten).await;
-            connection.read_response().await;
+            let lost = connection.read_response().await;
+            assert_eq!(lost["records"][0]["offset"], received.len());
             connection.reset();
         }
         let polled = session.poll(ten.clone()).await;
@@ -105,7 +106,22 @@ async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without
         received.extend(offsets);
         session.commit(json!({})).await.expect(200);
     }
-    assert_eq!(session.committed().await, BTreeMap::from([(0, 30)]));
+    let all = BTreeMap::from([(0, received.len() as i64)]);
+    assert_eq!(session.committed().await, all);
+}
+
+#[tokio::test]
+async fn a_client_that_commits_every_other_response_gets_no_repeat_without_a_cursor() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 6).await;
+    let session = topic.subscribe(json!({})).await;
+    for offset in 0..6 {
+        let polled = session.poll(json!({"max_records": 1})).await;
+        assert_eq!(partition_offsets(polled.records()), [(0, offset)]);
+        if offset % 2 == 0 {
+            session.commit(json!({})).await.expect(200);
+        }
+    }
 }
 
 /// haproxy ends its connections in this way.

@@ -5,16 +5,17 @@
 //! probably lost the latest one. That response is delivered once more.
 //!
 //! ```text
-//!   response ─► commit ─► response ─► commit ─► response ─► poll ─► the same records
-//!   response ─► commit ─► response ─► poll ─► the next records, and never a repeat
+//!   response ─► commit ─► response ─► poll ─► the same records
+//!   response ─► poll ─► the next records, and never a repeat
 //! ```
 //!
 //! A connection that is reset is no such sign. A client that closes its connection with the response
 //! unread resets it, but so does haproxy, within a millisecond of a response that it has passed on.
 
-/// How many responses in a row a client must commit before a missing commit means a loss. One is too
-/// few: a client that commits every n-th response, or on a timer, often begins with a commit.
-const REQUIRED_COMMITS: u8 = 2;
+/// How many responses in a row a client must commit after a repeat or a change of topics, before a
+/// missing commit means a loss again. With one, a client that commits every other response would get
+/// repeats without end.
+const COMMITS_TO_RESUME: u8 = 2;
 
 /// Whether the client of a session commits after each response with records.
 pub(super) struct CommitPattern {
@@ -28,7 +29,7 @@ pub(super) struct CommitPattern {
 impl CommitPattern {
     pub(super) fn new() -> Self {
         Self {
-            missing_commits: Some(REQUIRED_COMMITS),
+            missing_commits: Some(1),
             awaits_commit: false,
         }
     }
@@ -54,7 +55,7 @@ impl CommitPattern {
     /// Notes a change of what the session reads. The REST Proxy's API commits before that, which
     /// proves nothing about its client.
     pub(super) fn note_subscription_change(&mut self) {
-        self.missing_commits = self.missing_commits.and(Some(REQUIRED_COMMITS));
+        self.missing_commits = self.missing_commits.and(Some(COMMITS_TO_RESUME));
     }
 
     /// Notes a poll without a cursor, and returns whether the latest response must be repeated.
@@ -64,7 +65,7 @@ impl CommitPattern {
         }
         let is_lost = self.missing_commits == Some(0);
         // The count begins again, so a client that has only changed its rhythm gets a single repeat.
-        self.missing_commits = is_lost.then_some(REQUIRED_COMMITS);
+        self.missing_commits = is_lost.then_some(COMMITS_TO_RESUME);
         is_lost
     }
 }
@@ -95,19 +96,20 @@ mod tests {
 
     #[test]
     fn a_missing_commit_repeats_a_response_if_all_earlier_ones_were_committed() {
-        assert_eq!(repeats("cc-cc-ccc-"), "ccRccRcccR");
+        assert_eq!(repeats("c-cc-ccc-"), "cRccRcccR");
         assert_eq!(repeats("ccs-c"), "ccsRc");
     }
 
     #[test]
     fn a_client_that_commits_at_intervals_gets_no_repeat() {
-        for responses in ["c-c-c-c-", "c--c--c--", "-ccc-ccc-", "c-ccc-", "ct-ccc-"] {
+        for responses in ["-c-c-c-c", "--c--c--c", "-ccc-ccc-", "ct-ccc-"] {
             assert_eq!(repeats(responses), responses);
         }
     }
 
     #[test]
     fn a_client_that_stops_committing_each_response_gets_one_repeat() {
+        assert_eq!(repeats("c-c-c-c-"), "cRc-c-c-");
         assert_eq!(repeats("cc--ccc-"), "ccR-ccc-");
         assert_eq!(repeats("cc-c-ccc-"), "ccRc-ccc-");
     }

@@ -130,7 +130,7 @@ impl TrafficMember {
     /// Polls once, and sometimes commits.
     pub async fn poll_and_commit(&mut self) {
         self.poll(self.poll_timeout_ms()).await;
-        // By chance, it could commit two responses in a row and leave out the next. Without cursors,
+        // By chance, it could commit each response at first, and then leave one out. Without cursors,
         // that is the sign of a lost response.
         let may_commit =
             self.commit_policy != CommitPolicy::Offsets || self.uncommitted_responses > 1;

@@ -92,7 +92,7 @@ async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without
     let ten = json!({"max_records": 10});
     let mut received = Vec::new();
     for number in 0..6 {
-        if number == 2 || number == 4 {
+        if number == 1 || number == 3 {
             // The client gives up when the whole response has reached its connection.
             let mut connection = RawConnection::open(topic.client()).await;
             connection.post(&session.path("consume"), &ten).await;
@@ -118,7 +118,7 @@ async fn a_client_that_commits_every_other_response_gets_no_repeat_without_a_cur
     for offset in 0..6 {
         let polled = session.poll(json!({"max_records": 1})).await;
         assert_eq!(partition_offsets(polled.records()), [(0, offset)]);
-        if offset % 2 == 0 {
+        if offset % 2 == 1 {
             session.commit(json!({})).await.expect(200);
         }
     }

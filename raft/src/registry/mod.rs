@@ -23,7 +23,6 @@
 //! ```
 
 mod former_subscriptions;
-mod groups;
 mod node;
 mod nodes;
 mod partition_counts;
@@ -41,13 +40,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    Claim, ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueName, Timestamp,
+    Claim, ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueName, Since, Timestamp,
 };
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
 pub use former_subscriptions::FormerSubscription;
 use former_subscriptions::FormerSubscriptions;
-use groups::Groups;
 pub use node::Node;
 pub(crate) use nodes::AbruptEnds;
 use nodes::{NodeOutcome, NodeTable};
@@ -55,6 +53,8 @@ pub use partition_counts::PartitionCounts;
 pub use queues::{ExportedQueue, QueueEntry, QueuePlacement, QueueStatus};
 use queues::{QueueOutcome, QueueTable};
 pub use remembered_groups::RememberedGroup;
+use remembered_groups::RememberedGroups;
+use response_limits::ResponseLimits;
 pub use session::{Session, SessionState, SessionView};
 use sessions::SessionTable;
 pub use tombstones::LostRights;
@@ -129,8 +129,10 @@ pub struct Registry {
     nodes: NodeTable,
     generation: u32,
     queues: QueueTable,
-    groups: Groups,
+    response_limits: ResponseLimits,
     former_subscriptions: FormerSubscriptions,
+    #[serde(default, with = "Since::<2>")]
+    remembered_groups: RememberedGroups,
 }
 
 impl Registry {
@@ -333,7 +335,7 @@ impl Registry {
     /// Returns the most records in the first response of a new session of this group, if an earlier
     /// session has left a limit.
     pub fn response_limit(&self, group: &GroupId, now: Timestamp) -> Option<NonZeroU32> {
-        self.groups.response_limits.get(group, now)
+        self.response_limits.get(group, now)
     }
 
     /// Returns the selectors by which sessions of this group have waited for topics, until they ended
@@ -348,7 +350,7 @@ impl Registry {
 
     /// Returns where a group has had commits, unless it was deleted or had to make room for others.
     pub fn remembered_group(&self, group: &GroupId) -> Option<&RememberedGroup> {
-        self.groups.remembered.get(group)
+        self.remembered_groups.get(group)
     }
 
     /// Returns how many sessions there are, including those being deleted.

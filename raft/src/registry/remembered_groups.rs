@@ -40,8 +40,8 @@ impl RememberedGroup {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct RememberedGroups(pub(super) BTreeMap<GroupId, RememberedGroup>);
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct RememberedGroups(BTreeMap<GroupId, RememberedGroup>);
 
 impl RememberedGroups {
     pub(super) fn get(&self, group: &GroupId) -> Option<&RememberedGroup> {

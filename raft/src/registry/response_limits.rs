@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use serde::{Deserialize, Serialize};
 use sluice_types::{GroupId, Timestamp};
 
 /// One day. The client comes back only when it has worked through the lost response.
@@ -14,13 +15,13 @@ const RETENTION_MS: i64 = 24 * 60 * 60 * 1000;
 const MAX_GROUPS: usize = 10_000;
 
 /// The most records in the first response of a new session, by group.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct ResponseLimits(pub(super) BTreeMap<GroupId, ResponseLimit>);
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ResponseLimits(BTreeMap<GroupId, ResponseLimit>);
 
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct ResponseLimit {
-    pub(super) max_records: NonZeroU32,
-    pub(super) set_at: Timestamp,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct ResponseLimit {
+    max_records: NonZeroU32,
+    set_at: Timestamp,
 }
 
 impl ResponseLimit {

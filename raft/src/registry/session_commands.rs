@@ -199,7 +199,7 @@ impl Registry {
     ) -> CommandOutcome {
         let outcome = self.change_session(claim, |session| session.is_active());
         if let CommandOutcome::SessionChanged(session) = &outcome {
-            self.groups.remembered.insert(session, partitions, at);
+            self.remembered_groups.insert(session, partitions, at);
         }
         outcome
     }
@@ -210,7 +210,7 @@ impl Registry {
         if is_in_use {
             return CommandOutcome::Stale;
         }
-        self.groups.remembered.remove(group);
+        self.remembered_groups.remove(group);
         self.former_subscriptions.remove(group);
         CommandOutcome::GroupForgotten
     }
@@ -224,7 +224,7 @@ impl Registry {
         let outcome = self.change_session(claim, |session| session.is_active());
         if let CommandOutcome::SessionChanged(session) = &outcome {
             let group = &session.spec.group_id;
-            self.groups.response_limits.set(group, max_records, at);
+            self.response_limits.set(group, max_records, at);
         }
         outcome
     }

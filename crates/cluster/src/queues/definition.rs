@@ -183,10 +183,13 @@ impl ClusterQueues {
         self.0.registry.catch_up().await?;
         self.authorize_configuration(name, spec, caller, deadline)
             .await?;
+        let principal = caller.sharing_principal();
         loop {
             let mut spec = Arc::clone(spec);
             let entry = self.0.registry.queue(name);
             let queue = NewQueue::new(name, entry.revision, &spec);
+            // A queue beyond the limit is refused without a request to Kafka.
+            let has_capacity = self.0.registry.has_capacity_for_queue(principal);
             let current = match &entry.status {
                 QueueStatus::Active(current) => {
                     self.authorize(name, current, QueueAccess::Manage, caller, deadline)
@@ -196,7 +199,9 @@ impl ClusterQueues {
                     }
                     Some(Arc::clone(current))
                 }
-                QueueStatus::Missing if !self.0.preparations.is_complete(&queue) => {
+                QueueStatus::Missing
+                    if has_capacity && !self.0.preparations.is_complete(&queue) =>
+                {
                     self.last_spec(name, deadline).await?
                 }
                 QueueStatus::Missing | QueueStatus::Deleting(_) => None,

@@ -14,7 +14,7 @@ section! {
         /// The address to listen on. Beyond loopback, the port serves only metrics and probes while no
         /// access rules are enforced.
         pub bind: SocketAddr = address().default("127.0.0.1:9091"),
-        /// Like `http.allowed_hosts`. On a loopback address, other names are always refused.
+        /// Like `http.allowed_hosts`. On a loopback address, unlisted names are refused even with an access file.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
         /// Whether anyone who reaches this port can view the cluster, end sessions and drain nodes while
         /// no access rules are enforced. On a loopback address, they always can.

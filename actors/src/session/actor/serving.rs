@@ -180,9 +180,10 @@ impl SessionActor {
         };
         let is_rebalancing = matches!(self.member.status, AssignmentStatus::Rebalancing(_));
         let connection = self.member.connection.as_ref();
+        let is_in_doubt = connection.is_some_and(|it| it.consumer.is_membership_in_doubt());
+        let must_wait = is_in_doubt || (is_rebalancing && poll.kind().waits_for_rebalance());
         self.is_running()
-            && !connection.is_some_and(|it| it.consumer.is_membership_in_doubt())
-            && !(is_rebalancing && poll.kind().waits_for_rebalance())
+            && !must_wait
             && !self.rewind.is_pending()
             && self.operations.source() != Some(OpSource::NewStarts)
     }

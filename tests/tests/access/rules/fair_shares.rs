@@ -53,15 +53,12 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     first.await.expect_problem(429, "overloaded");
 
     let mut strangers = Vec::new();
-    for (port, code, count) in [
-        (node.client(), "unauthorized", 400),
-        (node.admin(), "host_not_allowed", 40),
-    ] {
+    for (port, count) in [(node.client(), 400), (node.admin(), 40)] {
         for _ in 0..count {
             let mut stranger = RawConnection::open(&port).await;
-            stranger.get("/topics").await;
+            stranger.get("/api/queues").await;
             let response = timeout(DEADLINE, stranger.read_response()).await;
-            assert_eq!(response.expect("the port accepts")["code"], code);
+            assert_eq!(response.expect("the port accepts")["code"], "unauthorized");
             strangers.push(stranger);
         }
         let prober = ApiClient::new(port.base_url());

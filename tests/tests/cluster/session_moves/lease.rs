@@ -124,6 +124,18 @@ async fn an_assigned_session_makes_no_final_auto_commit_without_a_lease() {
     fixture.spec.auto_commit = true;
     let node = fixture.start_node();
     let session = assigned_session(&fixture, &node).await;
+    let topic = fixture.topic.as_str();
+    let committed = async || {
+        fixture
+            .kafka
+            .committed(&fixture.group, topic)
+            .await
+            .unwrap()
+    };
+    eventually(DEADLINE, "the start is committed", async || {
+        committed().await == [(0, 0)].into()
+    })
+    .await;
     poll(&session, 5).await.unwrap();
     poll(&session, 5).await.unwrap();
     // The session knows that both responses were delivered, so an automatic commit is pending.
@@ -133,9 +145,7 @@ async fn an_assigned_session_makes_no_final_auto_commit_without_a_lease() {
     // A delete commits before it leaves. It also ends a session without a lease.
     session.finish(deadline()).await;
     assert!(session.leave(deadline()).await || node.sessions.claims().is_empty());
-    let topic = fixture.topic.as_str();
-    let committed = fixture.kafka.committed(&fixture.group, topic).await;
-    assert_eq!(committed.unwrap(), [].into());
+    assert_eq!(committed().await, [(0, 0)].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

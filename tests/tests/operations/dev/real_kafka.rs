@@ -40,7 +40,7 @@ async fn the_demo_has_a_queue_and_nothing_is_left_after_a_kill() {
         read.json.as_array().is_some_and(|found| !found.is_empty())
     })
     .await;
-    let request = client.request(Method::GET, "/livez");
+    let request = client.request(Method::GET, "/api/whoami");
     let refused = client.send(request.header("host", "other.example")).await;
     refused.expect_problem(403, "host_not_allowed");
 

@@ -73,7 +73,7 @@ async fn what_the_embedded_broker_cannot_do_is_refused_before_it_is_asked() {
 #[tokio::test]
 async fn the_dev_node_is_not_found_under_other_names() {
     let client = node().await.client();
-    let request = client.request(Method::GET, "/livez");
+    let request = client.request(Method::GET, "/api/whoami");
     let refused = client
         .send(request.header("host", "other.example:8080"))
         .await;

@@ -543,7 +543,7 @@ impl From<queues::Error> for Problem {
             Error::AccessDenied(denied) => denied.into(),
             Error::NotFound => Self::new(
                 Code::QueueNotFound,
-                "There is no queue with this name: a client that may manage it can create it with PUT, or with topics in a receive request.",
+                "There is no queue with this name: a client that may manage it can create it with PUT. Topics in a receive request create it too, unless it was deleted.",
             ),
             Error::Differs(spec) => Self::new(
                 Code::QueueExists,

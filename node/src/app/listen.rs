@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use sluice_admission::AccessMode;
-use sluice_config::Config;
+use sluice_config::{AdminSettings, Config};
 use sluice_http::tls::PortSecurity;
 use socket2::{Domain, Socket, Type};
 
@@ -137,6 +137,7 @@ pub(super) fn log_listening(
     internal: Option<SocketAddr>,
     security: &PortSecurity,
     access: AccessMode,
+    settings: &AdminSettings,
 ) {
     let http_text: Vec<String> = http.iter().map(ToString::to_string).collect();
     let internal = internal.map(|address| address.to_string());
@@ -159,6 +160,12 @@ pub(super) fn log_listening(
             tracing::info!("access control is on");
             return;
         }
+    }
+    if !admin.ip().is_loopback() && (settings.open || settings.anyone_uses_records) {
+        tracing::warn!(
+            remedy = "set access.file, or remove admin.open and admin.anyone_uses_records",
+            "the admin port is open: anyone who connects can end sessions and drain nodes"
+        );
     }
     let clients = "can read and write every topic that this node can";
     if http.iter().all(|address| address.ip().is_loopback()) {

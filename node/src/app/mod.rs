@@ -160,7 +160,9 @@ impl App {
             peers.iter().map(ToString::to_string).collect()
         };
         state.join_cluster(&state.peers, contacts).await;
-        log_listening(&http, admin, internal, &security, state.access.mode());
+        let access = state.access.mode();
+        let settings = &state.config.admin;
+        log_listening(&http, admin, internal, &security, access, settings);
         Ok(RunningNode {
             http,
             admin,

@@ -285,6 +285,10 @@ def excuse(failure, case, response):
             errors = [error for error in errors if "control characters" not in error["message"]]
             if not errors:
                 return f"{code}: a portable pattern cannot exclude the control characters above ASCII"
+        if errors:
+            errors = [error for error in errors if error["message"] != "can be true only if the value is null"]
+            if not errors:
+                return f"{code}: a tombstone excludes a value"
         fields = {
             error["field"].partition("[")[0] for error in errors if not error["message"].startswith("must be base64")
         }

@@ -12,9 +12,9 @@
 //! A connection that is reset is no such sign. A client that closes its connection with the response
 //! unread resets it, but so does haproxy, within a millisecond of a response that it has passed on.
 
-/// How many responses in a row a client must commit after a repeat or a change of topics, before a
-/// missing commit means a loss again. With one, a client that commits every other response would get
-/// repeats without end.
+/// How many responses in a row a client must commit after a repeat, a move or a change of topics, before
+/// a missing commit means a loss again. With one, a client that commits every other response would get
+/// repeats without end, or at each restart of a node.
 const COMMITS_TO_RESUME: u8 = 2;
 
 /// Whether the client of a session commits after each response with records.
@@ -27,9 +27,10 @@ pub(super) struct CommitPattern {
 }
 
 impl CommitPattern {
-    pub(super) fn new() -> Self {
+    /// A session that has run before does not know what its client did then.
+    pub(super) fn new(is_takeover: bool) -> Self {
         Self {
-            missing_commits: Some(1),
+            missing_commits: Some(if is_takeover { COMMITS_TO_RESUME } else { 1 }),
             awaits_commit: false,
         }
     }
@@ -75,14 +76,16 @@ mod tests {
     use super::*;
 
     /// Each character is a response and what follows it before the next poll: `c` a commit, `-`
-    /// nothing, `s` a seek, and `t` a commit and a change of topics. Marks repeated ones with `R`.
+    /// nothing, `s` a seek, `m` a move, and `t` a commit and a change of topics. Marks repeated ones
+    /// with `R`.
     fn repeats(responses: &str) -> String {
-        let mut pattern = CommitPattern::new();
+        let mut pattern = CommitPattern::new(false);
         let mark = |event| {
             pattern.note_response();
             match event {
                 'c' => pattern.note_commit(),
                 's' => pattern.forget_response(),
+                'm' => pattern = CommitPattern::new(true),
                 't' => {
                     pattern.note_commit();
                     pattern.note_subscription_change();
@@ -97,12 +100,13 @@ mod tests {
     #[test]
     fn a_missing_commit_repeats_a_response_if_all_earlier_ones_were_committed() {
         assert_eq!(repeats("c-cc-ccc-"), "cRccRcccR");
+        assert_eq!(repeats("cmcc-"), "cmccR");
         assert_eq!(repeats("ccs-c"), "ccsRc");
     }
 
     #[test]
     fn a_client_that_commits_at_intervals_gets_no_repeat() {
-        for responses in ["-c-c-c-c", "--c--c--c", "-ccc-ccc-", "ct-ccc-"] {
+        for responses in ["-c-c-c-c", "--c--c--c", "-ccc-ccc-", "ct-ccc-", "-cmc-c-"] {
             assert_eq!(repeats(responses), responses);
         }
     }

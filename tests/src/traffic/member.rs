@@ -50,7 +50,7 @@ pub struct TrafficMember {
     commit_policy: CommitPolicy,
     poll_timeout: Duration,
     cursor: Option<String>,
-    /// How many responses have had records since the last commit or subscribe.
+    /// How many responses have had records since the last commit, seek or subscribe.
     uncommitted_responses: u32,
     generation: Option<i64>,
     /// The offsets after the records of the present generation.
@@ -297,6 +297,7 @@ impl TrafficMember {
 
     /// Sends one seek. Returns whether the response was 200.
     pub async fn seek(&mut self, partition: i32, offset: i64) -> bool {
+        self.uncommitted_responses = 0;
         let body = json!({"topic": self.topic, "partition": partition, "offset": offset});
         let path = format!("/api/consumers/{}/seek", self.id);
         let began = self.checker.now();

@@ -244,7 +244,7 @@ impl SessionActor {
             schemas: Schemas::new(&setup),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
-            commit_pattern: CommitPattern::new(),
+            commit_pattern: CommitPattern::new(request.is_takeover),
             pace: Pace::new(limit, setup.spec.session_timeout),
             idle_timer: IdleTimer::with_elapsed(idle_time),
             deadline_timer: SingleTimer::default(),

@@ -68,8 +68,8 @@ soak-others: ## run all other long tests (Go; Debian: haproxy)
 
 # The scenarios of the agent and of ownership force their order of events, so a seed changes little in them.
 soak-simulation: ## simulate a cluster with 1,000 seeds, and its forced races with 100
-	SLUICE_SIMULATIONS=1000 $(SIMULATION) --skip ::agent:: --skip ::ownership::
-	SLUICE_SIMULATIONS=100 $(SIMULATION) ::agent:: ::ownership::
+	SLUICE_SIMULATIONS=1000 $(SIMULATION) --skip ::agent:: --skip ::sessions::
+	SLUICE_SIMULATIONS=100 $(SIMULATION) ::agent:: ::sessions::
 
 soak-faults: ## run each short test of failover with random faults for SLUICE_FAULT_MINUTES, by default 10
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) --include-ignored failover::random_faults --skip random_faults::soak::

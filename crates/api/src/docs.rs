@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use actix_web::http::header::{CONTENT_ENCODING, HeaderValue, X_FRAME_OPTIONS};
 use bytes::Bytes;
-use sluice_admission::AccessMode;
+use sluice_access::AccessMode;
 use sluice_http::route::Route;
 use utoipa_swagger_ui::{Config, serve};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use sluice_cluster::{Absence, RaftMembership};
 use sluice_http::error::{node_excluded, shutting_down};
-use sluice_wire::access::ApiAccessMode;
-use sluice_wire::health::{ComponentStatus, LivezResponse, ReadyzResponse};
+use sluice_api_types::access::ApiAccessMode;
+use sluice_api_types::health::{ComponentStatus, LivezResponse, ReadyzResponse};
 
 use crate::prelude::*;
 

@@ -24,7 +24,7 @@
 //! An operation is declared once, with `operation!`: method, path, access, effect and errors. Below
 //! that stand the rights that it needs (`Input`), and its handler. If only one node can serve it, the
 //! handler makes an `OwnerCall`, which `PEER_ROUTES` lists. The structs of its request and its response
-//! also yield its part of the OpenAPI document. `sluice_wire` says where they are, and
+//! also yield its part of the OpenAPI document. `sluice_api_types` says where they are, and
 //! `crates/http/src/input/fields.rs` how they are parsed.
 //!
 //! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
@@ -60,7 +60,7 @@ pub use ingest::check_ingest_query;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use sluice_admission::AccessMode;
+use sluice_access::AccessMode;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::openapi::{Document, create_document};
 use sluice_http::peer::{PeerRoute, PeerService};

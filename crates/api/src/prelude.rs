@@ -7,7 +7,7 @@ pub(crate) use sluice_access_rules::RequiredRights;
 pub(crate) use sluice_cluster::operations::{
     Call, CallError, Effect, Here, Located, OwnerCall, Payload, Recipient, RequestStep, TimeLimit,
 };
-pub(crate) use sluice_cluster::ownership::LocalSession;
+pub(crate) use sluice_cluster::sessions::LocalSession;
 pub(crate) use sluice_http::api_definition::{ApiDefinition, Dialect};
 pub(crate) use sluice_http::error::{Code, Problem, invalid_field, schema_registry_not_configured};
 pub(crate) use sluice_http::event_stream::{Events, Framing, STREAM_ERRORS, serve_stream};
@@ -29,7 +29,7 @@ pub(crate) use sluice_types::{
     ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, QueueName,
     ReadFilter, Timestamp, TopicName, TopicPartition,
 };
-pub(crate) use sluice_wire::fields::*;
-pub(crate) use sluice_wire::filter::{ApiFilter, FilterParameters};
-pub(crate) use sluice_wire::{choice, inline_schema};
+pub(crate) use sluice_api_types::fields::*;
+pub(crate) use sluice_api_types::filter::{ApiFilter, FilterParameters};
+pub(crate) use sluice_api_types::{choice, inline_schema};
 pub(crate) use utoipa::ToSchema;

@@ -1,7 +1,7 @@
 //! Checks the routes of all APIs, and that the document describes them as they are.
 
 use serde_json::{Value, json};
-use sluice_admission::audit::AuditedAction;
+use sluice_access::audit::AuditedAction;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::error::Code;
 use sluice_http::openapi::{INLINE, create_document};

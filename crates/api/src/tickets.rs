@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sluice_access_rules::TicketKeys;
-use sluice_wire::access::{TicketRequest, TicketResponse};
+use sluice_api_types::access::{TicketRequest, TicketResponse};
 
 use crate::prelude::*;
 

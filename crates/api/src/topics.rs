@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
-use sluice_wire::topics::{
+use sluice_api_types::topics::{
     CreateTopicRequest, OpenTransaction, PartitionDescription, TopicDescription,
 };
 

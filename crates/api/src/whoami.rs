@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use sluice_access_rules::{Identity, Pattern, Rate, Rights, RoleList};
 use sluice_types::AdminRight;
-use sluice_wire::access::{
+use sluice_api_types::access::{
     ApiAccessMode, ApiAdminRight, ApiCredentialKind, ApiPort, FilteredTopics, PrincipalLimits,
     WhoamiResponse,
 };

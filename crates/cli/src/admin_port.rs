@@ -9,8 +9,8 @@ use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCod
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_runtime::{http_client_builder, root_cause};
-use sluice_wire::admin::TOKEN_HEADER;
-use sluice_wire::problem::{ApiProblem, Code};
+use sluice_api_types::admin::TOKEN_HEADER;
+use sluice_api_types::problem::{ApiProblem, Code};
 
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
 use super::pinned_tls::{ClientFiles, pinned_client_config};
@@ -303,7 +303,7 @@ impl Client {
         })
     }
 
-    /// Sends a request, and reads its response as a type of [`sluice_wire`].
+    /// Sends a request, and reads its response as a type of [`sluice_api_types`].
     pub(super) async fn fetch<T: DeserializeOwned>(
         &self,
         request: RequestBuilder,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use reqwest::Method;
 use serde::Serialize;
 use sluice_types::{GroupId, Offset, Partition, TopicName, TopicPartition};
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     Alert, AlertQuery, Destination, Event, EventList, EventQuery, GroupDescription, GroupList,
     GroupQuery, ListLimit, NativeGroups, PartitionReset, ResetOffsetsPreview, ResetOffsetsQuery,
     ResetOffsetsRequest, ResetOffsetsResponse,
 };
-use sluice_wire::by_partition::ByPartition;
-use sluice_wire::fields::{
+use sluice_api_types::by_partition::ByPartition;
+use sluice_api_types::fields::{
     ApiOffset, ApiTopicName, Flag, LogTime, OffsetInQuery, PartitionInQuery, Text,
 };
 

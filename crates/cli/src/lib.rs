@@ -1,4 +1,4 @@
-//! The commands of `sluice` that are clients of a node. They send and read the types of [`sluice_wire`],
+//! The commands of `sluice` that are clients of a node. They send and read the types of [`sluice_api_types`],
 //! and use no part of a node. The program's other commands share its output and its exit statuses.
 
 #![forbid(unsafe_code)]

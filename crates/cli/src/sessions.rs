@@ -2,12 +2,12 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use sluice_types::{ConsumerId, GroupId};
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     ApiSessionOrder, ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListLimit,
     ListedConsumer, SessionOrder,
 };
-use sluice_wire::errors::parse_field;
-use sluice_wire::fields::{ApiGroupId, Text};
+use sluice_api_types::errors::parse_field;
+use sluice_api_types::fields::{ApiGroupId, Text};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::{Table, duration, utc_time};

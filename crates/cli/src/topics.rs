@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use sluice_types::TopicName;
-use sluice_wire::fields::{ApiTopicName, Integer};
-use sluice_wire::topics::{CreateTopicRequest, ListedTopic, TopicConfigs, TopicDescription};
+use sluice_api_types::fields::{ApiTopicName, Integer};
+use sluice_api_types::topics::{CreateTopicRequest, ListedTopic, TopicConfigs, TopicDescription};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::Table;

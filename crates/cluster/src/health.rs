@@ -11,7 +11,7 @@ use sluice_types::ConsumerId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Watchdog;
-use crate::ownership::Ownership;
+use crate::sessions::Ownership;
 
 /// The time between two checks of Kafka.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

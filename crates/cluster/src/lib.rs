@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   operations/    polls and commands for queues as typed calls, which reach the right node
-//!   ownership/     sessions: places, finds, moves and ends them
+//!   sessions/     sessions: places, finds, moves and ends them
 //!   queues/        queues: creates, places, finds and deletes them
 //!   clock.rs       the time on which the nodes agree
 //!   membership.rs  starts the Raft member and the heartbeats
@@ -28,7 +28,7 @@ pub mod kafka_check;
 mod local_id;
 mod membership;
 pub mod operations;
-pub mod ownership;
+pub mod sessions;
 pub mod queues;
 pub mod reset_offsets;
 mod transaction_recovery;

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use crate::fatal_error::FatalError;
 use crate::health::NodeHealth;
 use crate::identity::NodeIdentity;
-use crate::ownership::Destinations;
+use crate::sessions::Destinations;
 
 /// The address of a node without an internal port. No other node uses it.
 pub const UNUSED_ADDRESS: &str = "localhost:1";

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use sluice_admission::DecisionMetrics;
+use sluice_access::DecisionMetrics;
 use sluice_services::Services;
 use sluice_transport::Connector;
 

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Every request can be sent as another Kafka user than the node's own. [`KafkaUsers`], which
-//! `sluice-admission` implements, has the credentials. This crate does not know who may use which of
+//! `sluice-access` implements, has the credentials. This crate does not know who may use which of
 //! them.
 
 pub mod accounts;

@@ -18,7 +18,7 @@ use sluice_raft::NodeState;
 use sluice_types::{
     GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector, counted,
 };
-use sluice_wire::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
+use sluice_api_types::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
 use tokio::time::{Instant, timeout};
 
 use crate::{Monitor, OTHER};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::{GroupId, QueueName};
-use sluice_wire::admin::BacklogSample;
+use sluice_api_types::admin::BacklogSample;
 
 use crate::{Monitor, millis};
 

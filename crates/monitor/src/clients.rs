@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use sluice_types::{ConsumerId, Timestamp};
-use sluice_wire::admin::ClientRequests;
+use sluice_api_types::admin::ClientRequests;
 
 /// The most kinds of requests that are kept for a session.
 const MAX_KINDS: usize = 12;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sluice_types::{GroupId, Offset, TopicPartition};
-use sluice_wire::admin::{Cause, Diagnosis, Event, FailedRecord};
+use sluice_api_types::admin::{Cause, Diagnosis, Event, FailedRecord};
 
 use crate::Monitor;
 use crate::recorder::EXPIRED_UNCOMMITTED;
@@ -113,7 +113,7 @@ impl Monitor {
 #[cfg(test)]
 mod tests {
     use sluice_types::Partition;
-    use sluice_wire::admin::EventKind;
+    use sluice_api_types::admin::EventKind;
 
     use super::*;
     use crate::events::tests::sample_event;

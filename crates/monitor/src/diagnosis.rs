@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sluice_actors::SlowClient;
 use sluice_types::TopicPartition;
-use sluice_wire::admin::{Cause, Diagnosis};
+use sluice_api_types::admin::{Cause, Diagnosis};
 
 use crate::throttling;
 

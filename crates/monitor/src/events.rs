@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sluice_types::{ConsumerId, PrincipalName};
-use sluice_wire::admin::{Event, EventKind};
+use sluice_api_types::admin::{Event, EventKind};
 use tokio::sync::watch;
 
 /// How many events a node keeps.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::{PeerCall, Peers};
 use sluice_raft::{Node, NodeState};
 use sluice_types::NodeId;
-use sluice_wire::admin::Event;
+use sluice_api_types::admin::Event;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Monitor;

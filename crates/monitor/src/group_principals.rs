@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use sluice_types::{GroupId, PrincipalName};
-use sluice_wire::admin::{Alert, Event};
+use sluice_api_types::admin::{Alert, Event};
 
 use crate::Monitor;
 

@@ -20,7 +20,7 @@ use sluice_types::{
     AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, Offset, Offsets, PartitionMap,
     Partitions, TopicName, TopicPartition, counted,
 };
-use sluice_wire::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
+use sluice_api_types::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
 use tokio::time::Instant;
 
 use crate::alerts::{of_diagnosis, warning};

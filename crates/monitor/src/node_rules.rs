@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sluice_raft::{Node, NodeState};
 use sluice_types::{NodeName, Timestamp};
-use sluice_wire::admin::{Alert, AlertKind};
+use sluice_api_types::admin::{Alert, AlertKind};
 use tokio::time::Instant;
 
 use crate::NodeSnapshot;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
 use sluice_types::{GroupId, PrincipalName};
-use sluice_wire::admin::{Alert, AlertKind};
+use sluice_api_types::admin::{Alert, AlertKind};
 use tokio::time::Instant;
 
 use crate::alerts::warning;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sluice_wire::admin::{Alert, AlertKind, Period, Severity};
+use sluice_api_types::admin::{Alert, AlertKind, Period, Severity};
 
 use crate::millis;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sluice_raft::{Node, QueueRevision};
 use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec};
-use sluice_wire::admin::{Event, EventKind};
+use sluice_api_types::admin::{Event, EventKind};
 use tokio::time::timeout;
 
 use crate::Monitor;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_queues::QueueStatus;
 use sluice_types::QueueName;
-use sluice_wire::admin::QueueRate;
+use sluice_api_types::admin::QueueRate;
 
 use crate::Monitor;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_types::NodeName;
-use sluice_wire::admin::RateSample;
+use sluice_api_types::admin::RateSample;
 use tokio::time::{Instant, sleep};
 
 use crate::{Monitor, NodeSnapshot};

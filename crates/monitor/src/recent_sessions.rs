@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use sluice_raft::Session;
 use sluice_types::{GroupId, PrincipalName};
-use sluice_wire::admin::{Event, EventKind, GroupReading};
+use sluice_api_types::admin::{Event, EventKind, GroupReading};
 
 use crate::Monitor;
 use crate::groups::reading_of_session;

@@ -9,7 +9,7 @@ use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_kafka::LogPosition;
 use sluice_raft::Session;
 use sluice_types::{AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicPartition};
-use sluice_wire::admin::{ClientRequests, LiveSession, SessionPartition};
+use sluice_api_types::admin::{ClientRequests, LiveSession, SessionPartition};
 use tokio::time::{Instant, sleep};
 
 use crate::diagnosis::{PATIENCE, Symptoms, diagnose};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 use sluice_types::{QueueName, Timestamp};
-use sluice_wire::queues::{Worker, WorkerId};
+use sluice_api_types::queues::{Worker, WorkerId};
 
 /// For how many milliseconds after its last request a worker is listed.
 const RETENTION_MS: i64 = 15 * 60_000;

@@ -13,7 +13,7 @@ use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{NodeName, PushSpec, QueueName, QueueSpec};
-use sluice_wire::queues::{PushLimit, PushState};
+use sluice_api_types::queues::{PushLimit, PushState};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};

@@ -13,7 +13,7 @@ use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use prometheus_metric_storage::MetricStorage;
 use reqwest::Client;
 use sluice_access_rules::Rules;
-use sluice_admission::usage::Usage;
+use sluice_access::usage::Usage;
 use sluice_cluster::NodeIdentity;
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::ClusterQueues;

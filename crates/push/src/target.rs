@@ -10,7 +10,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Certificate, ClientBuilder, Identity, Url};
 use serde::Deserialize;
 use sluice_access_rules::{Mode, Rules};
-use sluice_admission::webhook::Secret;
+use sluice_access::webhook::Secret;
 use sluice_config::{PushSettings, UrlPrefix};
 use sluice_types::{PushSpec, RoleName, SecretName};
 use tokio::task::spawn_blocking;

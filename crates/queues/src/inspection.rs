@@ -7,8 +7,8 @@ use serde_bytes::ByteBuf;
 use sluice_formats::filtered_key;
 use sluice_kafka::Record;
 use sluice_types::{Offset, QueueSpec, TopicPartition};
-use sluice_wire::fields::{ApiOffset, ApiPartition, ApiTopicName};
-use sluice_wire::queues::RecordPosition;
+use sluice_api_types::fields::{ApiOffset, ApiPartition, ApiTopicName};
+use sluice_api_types::queues::RecordPosition;
 
 use crate::dead_letters::{decode_copy, to_copy};
 use crate::message::deliver_at;

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sluice_kafka::Record;
 use sluice_types::{QueueName, RecordHeaders, Timestamp};
-pub use sluice_wire::queues::{MAX_DELAY, MAX_HOLD, Outcome};
+pub use sluice_api_types::queues::{MAX_DELAY, MAX_HOLD, Outcome};
 
 use crate::delivery_time::{DELIVER_AT, DeliveryTime};
 use crate::state::{Id, SourceId, TenantId, Token};
@@ -185,7 +185,7 @@ pub enum Action {
 
 impl Action {
     /// The most characters of a reason.
-    pub const MAX_REASON_LENGTH: usize = sluice_wire::queues::MAX_REASON_LENGTH;
+    pub const MAX_REASON_LENGTH: usize = sluice_api_types::queues::MAX_REASON_LENGTH;
 }
 
 #[cfg(test)]

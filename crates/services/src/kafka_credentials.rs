@@ -18,7 +18,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use sluice_access_rules::certificate_expiries;
-use sluice_admission::{KafkaUserFiles, KafkaUserStatus};
+use sluice_access::{KafkaUserFiles, KafkaUserStatus};
 use sluice_kafka::client::{AccountLogin, KafkaLogin};
 use sluice_kafka::{Kafka, KafkaCredentials, NodeCredentials};
 use sluice_types::{KafkaUserName, Timestamp};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_admission::{RateUsage, RequestLimits};
+use sluice_access::{RateUsage, RequestLimits};
 use sluice_cluster::ClusterMember;
 use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
 use tokio::time::{Instant, sleep_until};

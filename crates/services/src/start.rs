@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_actors::{Sessions, SessionsConfig};
-use sluice_admission::usage::Usage;
-use sluice_admission::{AccessControl, RequestLimits};
-use sluice_cluster::ownership::{ClusterSessionRegistry, LocalHost, Ownership};
+use sluice_access::usage::Usage;
+use sluice_access::{AccessControl, RequestLimits};
+use sluice_cluster::sessions::{ClusterSessionRegistry, LocalHost, Ownership};
 use sluice_cluster::queues::ClusterQueues;
 use sluice_cluster::{ClusterMember, ControlThread, NodeHealth, TransactionRecovery};
 use sluice_config::Config;

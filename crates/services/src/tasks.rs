@@ -1,7 +1,7 @@
 //! Starts the background tasks that need the other nodes. These are all supervised tasks:
 //!
 //! ```text
-//! access_file, audit_summaries   admission/ reloads the access file; summarizes requests
+//! access_file, audit_summaries   access/ reloads the access file; summarizes requests
 //! *_certificates, *_port         node/      reloads the TLS files of a port; serves a port
 //! capacity                       node/      measures open files, threads and memory
 //! lost_responses                 node/      gives up the responses that went through a dead node

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use sluice_admission::AccessMode;
+use sluice_access::AccessMode;
 use sluice_config::{AdminSettings, Config};
 use sluice_http::tls::PortSecurity;
 use socket2::{Domain, Socket, Type};

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use actix_web::dev::{Server, ServerHandle};
 use prometheus::Registry;
-use sluice_admission::AccessControl;
+use sluice_access::AccessControl;
 use sluice_cluster::{
     ClusterClock, ClusterMember, ControlThread, NodeHealth, NodeInfo, UNUSED_ADDRESS,
 };

@@ -29,7 +29,7 @@ pub enum StartError {
     #[error("a thread cannot be started")]
     Thread(#[source] io::Error),
     #[error(transparent)]
-    Access(#[from] sluice_admission::StartError),
+    Access(#[from] sluice_access::StartError),
     /// The certificates of a port cannot be used.
     #[error("TLS cannot start")]
     Tls(#[from] TlsError),

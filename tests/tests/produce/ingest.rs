@@ -322,7 +322,7 @@ async fn alertmanager_is_refused_with_a_status_that_it_repeats() {
 
 const SECRET: &str = "the secret of the test";
 
-/// Returns the value of GitHub's header. `crates/admission/src/webhook/tests.rs` has the vectors of all schemes.
+/// Returns the value of GitHub's header. `crates/access/src/webhook/tests.rs` has the vectors of all schemes.
 fn sign(secret: &str, body: &[u8]) -> String {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), body);
     let digits = tag.as_ref().iter().map(|byte| format!("{byte:02x}"));

@@ -1,7 +1,7 @@
 //! Lists the cluster's alerts, and returns the recent history of backlogs.
 
 use sluice_monitor::{AlertsQuery, Backlog, QueueRateHistoryQuery, alerts_of_cluster};
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     Alert, AlertList, AlertQuery, BacklogCurve, BacklogQuery, BacklogSample, QueueRate,
 };
 

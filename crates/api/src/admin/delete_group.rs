@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sluice_cluster::ownership;
+use sluice_cluster::sessions;
 use sluice_kafka::Error;
 use sluice_kafka::admin::Admin;
 use sluice_raft::{Command, CommandOutcome};
@@ -94,7 +94,7 @@ async fn delete(
 async fn refuse_used(state: &AppState, id: &GroupId) -> Result<(), Problem> {
     let registry = state.monitor.registry();
     let caught_up = registry.catch_up().await;
-    caught_up.map_err(|_| ownership::Error::NoQuorum)?;
+    caught_up.map_err(|_| sessions::Error::NoQuorum)?;
     if state.queues.uses_group(id) {
         let detail = "This is the group of a queue. Delete the queue instead.";
         return Err(Problem::new(Code::GroupHasMembers, detail));

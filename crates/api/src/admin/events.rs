@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::{Stream, stream};
 use sluice_access_rules::Rules;
 use sluice_monitor::Monitor;
-use sluice_wire::admin::{Event, EventKind, EventList, EventQuery};
+use sluice_api_types::admin::{Event, EventKind, EventList, EventQuery};
 use tokio::sync::watch;
 
 use super::scope::{Scope, serve_scoped};

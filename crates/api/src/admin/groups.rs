@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use sluice_kafka::admin::MemberDescription;
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     GroupDescription, GroupList, GroupMember, GroupQuery, ListedGroup, NativeGroups,
 };
 

@@ -2,7 +2,7 @@
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
-use sluice_wire::admin::Rates;
+use sluice_api_types::admin::Rates;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 

@@ -6,7 +6,7 @@ use sluice_cluster::operations::PeerCall;
 use sluice_cluster::{NodeAdminError, UNUSED_ADDRESS};
 use sluice_raft::NodeState;
 use sluice_raft::agent::{NodeChangeError, NodeReport, Role};
-use sluice_wire::admin::{ClusterNode, ClusterNodeRole, ClusterNodeState, ClusterResponse};
+use sluice_api_types::admin::{ClusterNode, ClusterNodeRole, ClusterNodeState, ClusterResponse};
 
 use crate::prelude::*;
 

@@ -5,11 +5,11 @@ use sluice_kafka::client::require_all;
 use sluice_kafka::{Error, SeekTarget};
 use sluice_raft::Session;
 use sluice_types::Offsets;
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     PartitionReset, ResetOffsetsPreview, ResetOffsetsQuery, ResetOffsetsRequest,
     ResetOffsetsResponse, ResetResult,
 };
-use sluice_wire::by_partition::ByPartition;
+use sluice_api_types::by_partition::ByPartition;
 
 use super::groups::group_in_path;
 use super::scope::Scope;

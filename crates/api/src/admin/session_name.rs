@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use percent_encoding::percent_decode_str;
-use sluice_cluster::ownership::Error;
+use sluice_cluster::sessions::Error;
 
 use super::scope::Scope;
 use crate::prelude::*;

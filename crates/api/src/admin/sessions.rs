@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
 use sluice_cluster::operations::PeerCall;
-use sluice_cluster::ownership::{DeleteReason, Error};
+use sluice_cluster::sessions::{DeleteReason, Error};
 use sluice_monitor::SessionDetail;
 use sluice_raft::Session;
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListCursor, ListedConsumer, LiveSession,
     SessionOrder,
 };

@@ -6,7 +6,7 @@ use actix_web::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
-use sluice_admission::AccessMode;
+use sluice_access::AccessMode;
 use sluice_http::route::Route;
 
 use crate::prelude::*;

@@ -6,7 +6,7 @@ use actix_web::http::header::{
 };
 use serde::Deserialize;
 use sluice_access_rules::SignatureScheme;
-use sluice_admission::webhook::signature_headers;
+use sluice_access::webhook::signature_headers;
 
 use crate::prelude::*;
 

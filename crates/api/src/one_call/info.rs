@@ -1,6 +1,6 @@
 //! Handles `GET /`, `GET /health` and `GET /topics`.
 
-use sluice_wire::topics::ListedTopic;
+use sluice_api_types::topics::ListedTopic;
 use tokio::time::timeout_at;
 
 use super::{IsoTime, default_group};

@@ -13,7 +13,7 @@ use sluice_http::input::json::{
 use sluice_http::openapi::{field_among, fields_absent};
 use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
-use sluice_wire::queues::Delay;
+use sluice_api_types::queues::Delay;
 
 use crate::prelude::*;
 use crate::produce::body::apply_tombstone;

@@ -22,7 +22,7 @@ use sluice_http::input::json::{
 };
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
-use sluice_wire::queues::Delay;
+use sluice_api_types::queues::Delay;
 
 use super::new_schema;
 use crate::prelude::*;

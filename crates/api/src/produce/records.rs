@@ -13,7 +13,7 @@ use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;
 use sluice_services::request_log::{MAX_PENDING_TIME, PendingRequest};
 use sluice_types::Limit;
-use sluice_wire::produce::{
+use sluice_api_types::produce::{
     ApiAsyncRequestId, ApiProduceRequest, ProduceAccepted, ProduceQuery, ProduceResponse,
     ProduceStatus, ProducedRecord,
 };

@@ -1,12 +1,12 @@
 //! Writes records in transactions: to several topics, as a writer, or together with a commit.
 
 use sluice_actors::{ResumeFrom, SessionError, WriteAndCommit};
-use sluice_cluster::ownership::SessionLeft;
+use sluice_cluster::sessions::SessionLeft;
 use sluice_http::error::produced_record;
 use sluice_http::openapi::fields_absent;
 use sluice_http::routing::NodePart;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
-use sluice_wire::transactions::{
+use sluice_api_types::transactions::{
     ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
     TransactionResponse, WriterFields, WriterResponse,
 };

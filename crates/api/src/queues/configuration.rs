@@ -6,7 +6,7 @@ use std::time::Duration;
 use sluice_cluster::operations::Start;
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
 use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
-use sluice_wire::queues::{
+use sluice_api_types::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
 

@@ -3,8 +3,8 @@
 use sluice_cluster::operations::{CountDeadLetters, ListDeadLetters, TakeDeadLetters};
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
-use sluice_wire::admin::EventKind;
-use sluice_wire::queues::{
+use sluice_api_types::admin::EventKind;
+use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     ListedDeadLetter, RedriveResult,
 };

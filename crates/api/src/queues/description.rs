@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_queues::QueueStatus;
 use sluice_types::{DeliveryRate, QueueSpec};
-use sluice_wire::queues::{
+use sluice_api_types::queues::{
     ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, PushDescription, QueueDescription,
     QueueFigures, QueueSetup,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sluice_cluster::operations::{self as commands, Actions};
 use sluice_queues::{Action, Receipt};
-use sluice_wire::queues::{
+use sluice_api_types::queues::{
     Delay, Delays, ExtendRequest, MAX_RECEIPTS, Reason, Reasons, ReceiptResultsResponse,
     ReceiptsRequest, RejectRequest, ReleaseRequest,
 };

@@ -1,6 +1,6 @@
 //! Names the queues that an operator must recover after the registry was lost.
 
-use sluice_wire::queues::{ApiQueueOrder, LostQueue, LostQueues};
+use sluice_api_types::queues::{ApiQueueOrder, LostQueue, LostQueues};
 
 use crate::prelude::*;
 

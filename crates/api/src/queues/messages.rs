@@ -4,8 +4,8 @@ use serde_json::value::RawValue;
 use sluice_cluster::operations::{FindMessages, Intervene};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
-use sluice_wire::admin::EventKind;
-use sluice_wire::queues::{
+use sluice_api_types::admin::EventKind;
+use sluice_api_types::queues::{
     ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
     RejectAtRequest,
 };

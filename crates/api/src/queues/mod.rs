@@ -50,7 +50,7 @@ use sluice_cluster::ClockQuery;
 use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_types::QueueSpec;
-use sluice_wire::admin::EventKind;
+use sluice_api_types::admin::EventKind;
 use tracing::Span;
 
 use crate::prelude::*;

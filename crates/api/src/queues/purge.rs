@@ -1,6 +1,6 @@
 //! Empties a queue.
 
-use sluice_wire::admin::EventKind;
+use sluice_api_types::admin::EventKind;
 
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;

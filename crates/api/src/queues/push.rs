@@ -6,7 +6,7 @@ use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
 use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
 use sluice_types::{PushSpec, QueueSpec};
-use sluice_wire::queues::{
+use sluice_api_types::queues::{
     PushConfiguration, PushDescription, PushFailure, PushLimit, PushState, PushUrl,
 };
 use tokio::time::Instant;

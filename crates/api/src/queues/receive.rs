@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use sluice_cluster::operations::TargetGone;
-use sluice_cluster::ownership;
+use sluice_cluster::sessions;
 use sluice_cluster::queues::{
     self, KnownQueue, QueueAccess, QueueResponse, QueueTemplate, Receive, configure_rights,
 };
@@ -13,7 +13,7 @@ use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse, WaitingShare};
 use sluice_types::{Limit, RecordRef};
-use sluice_wire::queues::{ReceiveRequest, ReceiveResponse};
+use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use tokio::time::timeout_at;
 use tracing::Span;
 
@@ -157,7 +157,7 @@ impl Recipient for WorkedQueue {
         let deadline = times.wait_deadline.max(opened_by);
         let located = tokio::select! {
             biased;
-            () = node.ownership.wait_until_stopped() => return Err(ownership::Error::ShuttingDown.into()),
+            () = node.ownership.wait_until_stopped() => return Err(sessions::Error::ShuttingDown.into()),
             located = node.queues.locate(&self.name, deadline, &call.routed) => located?,
         };
         Ok(match located {
@@ -317,12 +317,12 @@ impl OwnerCall for ReceiveParameters {
 
     fn without_recipient(
         &self,
-        error: ownership::Error,
+        error: sessions::Error,
         call: &Call<'_>,
     ) -> Result<Payload, CallError> {
         match error {
-            ownership::Error::ShuttingDown if call.routed.is_forwarded() => Err(error.into()),
-            ownership::Error::OwnerUnavailable | ownership::Error::ShuttingDown => {
+            sessions::Error::ShuttingDown if call.routed.is_forwarded() => Err(error.into()),
+            sessions::Error::OwnerUnavailable | sessions::Error::ShuttingDown => {
                 Ok(self.empty_reply(Outcome::NotConfirmed))
             }
             other => Err(other.into()),

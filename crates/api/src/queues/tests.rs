@@ -12,7 +12,7 @@ use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
 use sluice_queues::{Action, Receipt};
 use sluice_types::{Format, QueueName, QueueSpec};
-use sluice_wire::queues::{ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
+use sluice_api_types::queues::{ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
 
 use super::finish::{self, FinishBody};
 use super::receive::{self, ReceiveParameters};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sluice_cluster::operations::PeerCall;
-use sluice_wire::queues::{Worker, WorkerId, WorkerList};
+use sluice_api_types::queues::{Worker, WorkerId, WorkerList};
 
 use super::AnyQueue;
 use crate::admin::ask_all;

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use sluice_actors::{MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
 use sluice_cluster::operations::Addressed;
-use sluice_cluster::ownership;
+use sluice_cluster::sessions;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
@@ -176,7 +176,7 @@ impl OwnerCall for PollRecords {
 
     fn without_recipient(
         &self,
-        error: ownership::Error,
+        error: sessions::Error,
         call: &Call<'_>,
     ) -> Result<Payload, CallError> {
         self.poll

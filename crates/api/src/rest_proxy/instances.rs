@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use sluice_actors::{Commit, ResumeFrom, Seek};
 use sluice_cluster::operations::TargetGone;
-use sluice_cluster::ownership::{DeleteReason, Error, SessionLeft, compile_pattern};
+use sluice_cluster::sessions::{DeleteReason, Error, SessionLeft, compile_pattern};
 use sluice_formats::needs_schema;
 use sluice_kafka::SeekTarget;
 use sluice_runtime::Deadline;

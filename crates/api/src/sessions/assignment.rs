@@ -1,7 +1,7 @@
 //! Returns the partitions of a session, or assigns others manually.
 
 use sluice_actors::Assignment;
-use sluice_wire::sessions::{AssignRequest, AssignmentResponse};
+use sluice_api_types::sessions::{AssignRequest, AssignmentResponse};
 
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;

@@ -2,8 +2,8 @@
 
 use sluice_actors::{Commit, SessionError};
 use sluice_http::openapi::{fields_absent, fields_present};
-use sluice_wire::by_partition::ByPartition;
-use sluice_wire::sessions::{CommitRequest, CommitResponse};
+use sluice_api_types::by_partition::ByPartition;
+use sluice_api_types::sessions::{CommitRequest, CommitResponse};
 
 use super::{SESSION_ERRORS, ToSession};
 use crate::prelude::*;

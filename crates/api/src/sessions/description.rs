@@ -1,10 +1,10 @@
 //! Describes and deletes a session.
 
 use sluice_actors::SnapshotState;
-use sluice_cluster::ownership::{DeleteReason, Error, SessionDescription};
+use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
 use sluice_monitor::RecentSession;
 use sluice_types::AdminRight;
-use sluice_wire::sessions::{
+use sluice_api_types::sessions::{
     ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
 };
 

@@ -78,7 +78,7 @@ impl Poll {
     /// no records. A poll that commits gets the error instead, because nothing was committed.
     pub(crate) fn without_session(
         &self,
-        error: sluice_cluster::ownership::Error,
+        error: sluice_cluster::sessions::Error,
         call: &Call<'_>,
     ) -> Result<(), CallError> {
         let wait_end = call.times.wait_deadline.instant();

@@ -1,7 +1,7 @@
 //! Defines the recipients of the calls to sessions.
 
 use sluice_actors::ResumeFrom;
-use sluice_cluster::ownership::SubscribeResult;
+use sluice_cluster::sessions::SubscribeResult;
 use sluice_raft::SessionView;
 use sluice_types::SessionSpec;
 

@@ -3,7 +3,7 @@
 use sluice_actors::Seek;
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_kafka::SeekTarget;
-use sluice_wire::sessions::{ApiSeekTarget, LogEnd, PositionResponse, SeekRequest, SeekResponse};
+use sluice_api_types::sessions::{ApiSeekTarget, LogEnd, PositionResponse, SeekRequest, SeekResponse};
 
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;

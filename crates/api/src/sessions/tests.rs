@@ -11,7 +11,7 @@ use sluice_http::input::test_inputs::{
 use sluice_http::input::{FieldErrors, Fields, json};
 use sluice_kafka::SeekTarget;
 use sluice_types::{AssignmentStrategy, Format, OffsetReset, Partitions, Timestamp};
-use sluice_wire::sessions::AssignRequest;
+use sluice_api_types::sessions::AssignRequest;
 
 use super::subscribe::Subscription;
 use super::{API, commit, consume, seek, subscribe};

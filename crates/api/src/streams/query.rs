@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::input::parse_path_topic;
 use sluice_streams::{Cursor, Selection, Start, StreamSpec};
-use sluice_wire::streams::{MAX_CURSOR_BYTES, TopicStreamQuery};
+use sluice_api_types::streams::{MAX_CURSOR_BYTES, TopicStreamQuery};
 
 use crate::prelude::*;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::{Stream, stream};
 use sluice_streams::{EventWriter, Notice};
-use sluice_wire::streams::TopicStreamQuery;
+use sluice_api_types::streams::TopicStreamQuery;
 
 use super::query::StreamRequest;
 use crate::prelude::*;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use serde::Serialize;
 use serde_json::json;
 use sluice_types::QueueName;
-use sluice_wire::fields::Integer;
-use sluice_wire::queues::{
+use sluice_api_types::fields::Integer;
+use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     RedriveResult,
 };

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use sluice_types::{Offsets, QueueName, counted};
-use sluice_wire::fields::NoFields;
-use sluice_wire::queues::{AwaitedMessage, HandoverResult, MessageState};
+use sluice_api_types::fields::NoFields;
+use sluice_api_types::queues::{AwaitedMessage, HandoverResult, MessageState};
 use tokio::time::Instant;
 
 use super::Queue;

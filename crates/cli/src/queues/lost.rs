@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_wire::queues::LostQueues;
+use sluice_api_types::queues::LostQueues;
 
 use super::Queue;
 use super::show::print_description;

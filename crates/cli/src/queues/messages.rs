@@ -3,8 +3,8 @@
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use sluice_types::QueueName;
-use sluice_wire::fields::Text;
-use sluice_wire::queues::{
+use sluice_api_types::fields::Text;
+use sluice_api_types::queues::{
     ActionResult, CancelRequest, CancelResult, FoundMessage, MessagePage, MessagePosition,
     MessageState, MessagesQuery, RecordPosition, RecordTime, RejectAtRequest,
 };

@@ -13,8 +13,8 @@ use reqwest::{Method, RequestBuilder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_types::{NodeName, QueueName};
-use sluice_wire::fields::{NoFields, Text};
-use sluice_wire::queues::{MoveQueueRequest, QueueDescription, RetryResult};
+use sluice_api_types::fields::{NoFields, Text};
+use sluice_api_types::queues::{MoveQueueRequest, QueueDescription, RetryResult};
 
 use self::messages::MessageArgs;
 use super::admin_port::{AdminPort, Client, Failure};

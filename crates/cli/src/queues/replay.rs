@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use reqwest::Method;
 use sluice_types::QueueName;
-use sluice_wire::fields::NoFields;
-use sluice_wire::queues::{Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
+use sluice_api_types::fields::NoFields;
+use sluice_api_types::queues::{Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
 use tokio::time::sleep;
 
 use super::Queue;

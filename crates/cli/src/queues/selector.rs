@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use sluice_types::{Offset, QueueName};
-use sluice_wire::fields::Limit;
-use sluice_wire::queues::{After, BinaryKey, FromTime, RecordPosition, UntilTime};
+use sluice_api_types::fields::Limit;
+use sluice_api_types::queues::{After, BinaryKey, FromTime, RecordPosition, UntilTime};
 
 use super::Queue;
 use crate::admin_port::Failure;
@@ -62,7 +62,7 @@ fn parse_until(text: &str) -> Result<UntilTime, String> {
 /// numbers than a body.
 macro_rules! selecting {
     ($selector:expr, $request:ident<$partition:ident, $offset:ident> { $($own_fields:tt)* }) => {{
-        use sluice_wire::fields::{$offset, $partition, Text};
+        use sluice_api_types::fields::{$offset, $partition, Text};
 
         let selector = $selector.clone();
         let position = selector.position.as_ref();
@@ -71,7 +71,7 @@ macro_rules! selecting {
             partition: position.map(|at| $partition(at.partition.0)),
             offset: position.map(|at| $offset(at.offset.0)),
             until_offset: selector.until_offset.map($offset),
-            timestamp: selector.timestamp.map(sluice_wire::queues::RecordTime),
+            timestamp: selector.timestamp.map(sluice_api_types::queues::RecordTime),
             key: selector.key.map(Text),
             key_base64: selector.key_base64,
             tenant: selector.tenant.map(Text),

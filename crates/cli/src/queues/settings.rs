@@ -7,10 +7,10 @@ use sluice_types::{
     GroupId, MaxDeliveries, QueueName, QueueOrder, QueueStart, StartPoint, TopicName,
     TopicPartition,
 };
-use sluice_wire::errors::parse_field;
-use sluice_wire::fields::{ApiTopicName, Integer, LogTime, Text, Topics};
-use sluice_wire::problem::Code;
-use sluice_wire::queues::{
+use sluice_api_types::errors::parse_field;
+use sluice_api_types::fields::{ApiTopicName, Integer, LogTime, Text, Topics};
+use sluice_api_types::problem::Code;
+use sluice_api_types::queues::{
     ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, MaxInFlight, QueueConfiguration, Rate,
     RecordPosition,
 };

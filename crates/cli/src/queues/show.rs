@@ -6,9 +6,9 @@ use humantime::format_duration;
 use reqwest::StatusCode;
 use serde::Serialize;
 use sluice_types::{QueueStart, StartPoint};
-use sluice_wire::admin::{Alert, AlertKind, AlertQuery};
-use sluice_wire::fields::{NoFields, Text};
-use sluice_wire::queues::{
+use sluice_api_types::admin::{Alert, AlertKind, AlertQuery};
+use sluice_api_types::fields::{NoFields, Text};
+use sluice_api_types::queues::{
     BlockedKey, InspectedQueue, InspectedQueues, QueueDescription, QueueSetup, StuckMessage,
     Worker, WorkerList,
 };

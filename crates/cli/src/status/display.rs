@@ -1,7 +1,7 @@
 //! Describes a cluster in text: whether it is healthy, and tables of its alerts and its nodes.
 
 use sluice_types::PrincipalName;
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     Alert, AlertList, ClusterNode, ClusterNodeState, ClusterResponse, UsageList,
 };
 

@@ -7,12 +7,12 @@ mod team;
 use std::time::Duration;
 
 use serde::Serialize;
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     Alert, AlertList, AlertQuery, ClusterResponse, ListLimit, ListedGroup, Severity, UsageList,
     UsageListQuery,
 };
-use sluice_wire::health::{ComponentStatus, ReadyzResponse};
-use sluice_wire::problem::Code;
+use sluice_api_types::health::{ComponentStatus, ReadyzResponse};
+use sluice_api_types::problem::Code;
 use tokio::time::{Instant, sleep};
 
 use crate::admin_port::{AdminPort, Client, Failure};

@@ -1,6 +1,6 @@
 //! Reports on the client port, which shows a principal only its own groups, sessions and queues.
 
-use sluice_wire::admin::{GroupList, GroupQuery, ListLimit};
+use sluice_api_types::admin::{GroupList, GroupQuery, ListLimit};
 
 use super::{
     DELAY_NOTE, REQUEST_TIMEOUT, Report, alerts_table, count_serious, display, fetch_all_alerts,

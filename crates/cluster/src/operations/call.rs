@@ -17,7 +17,7 @@ use sluice_types::{GroupId, NodeName, TopicName};
 use tokio::time::Instant;
 
 use super::{Applied, Effect, RequestTimes, TargetGone, TimeLimit};
-use crate::ownership::{self, RoutedRequest, SessionLeft};
+use crate::sessions::{self, RoutedRequest, SessionLeft};
 use crate::queues;
 
 /// Who calls an operation, and how long it can take.
@@ -151,7 +151,7 @@ impl AckOnDelivery for DeliveryAck {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error(transparent)]
-    Session(#[from] ownership::Error),
+    Session(#[from] sessions::Error),
     #[error(transparent)]
     Queue(#[from] queues::Error),
     #[error(transparent)]

@@ -38,7 +38,7 @@ pub use routing::{Applied, Effect, TargetGone, route};
 pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
 
-use crate::ownership::Ownership;
+use crate::sessions::Ownership;
 use crate::queues::ClusterQueues;
 
 /// The operations of the cluster, for a handler or a task.

@@ -6,7 +6,7 @@ use sluice_access_rules::RequiredRights;
 use sluice_types::ConsumerId;
 
 use super::{Call, CallError, Effect, Payload, TimeLimit};
-use crate::ownership::{Error, Owner};
+use crate::sessions::{Error, Owner};
 
 /// The arguments of a call that only one node can serve: the owner of its [`Recipient`].
 /// [`route`](super::route) has it run there.
@@ -140,6 +140,6 @@ pub enum Work {
     /// It only begins something. If it is refused, it does not run.
     New,
     /// It also acknowledges, commits or renews, and gets its turn earlier. If it is refused, it
-    /// must do only that, and return the [`refusal`](crate::ownership::RoutedRequest::refusal).
+    /// must do only that, and return the [`refusal`](crate::sessions::RoutedRequest::refusal).
     Continued,
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{Addressed, Applied, Call, CodedError, OwnerCall};
 use crate::NodeIdentity;
-use crate::ownership::Owner;
+use crate::sessions::Owner;
 
 /// The arguments of a query that a node sends to another one on its own behalf. They and the response are sent as JSON.
 pub trait PeerCall: Serialize + DeserializeOwned + Sync {

@@ -35,14 +35,14 @@
 use std::pin::pin;
 
 use serde::{Deserialize, Serialize};
-pub use sluice_wire::problem::Applied;
+pub use sluice_api_types::problem::Applied;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     Addressed, Attempt, Call, CallError, Here, Located, NodeOf, OwnerCall, PeerError, PeerResponse,
     Peers, Recipient,
 };
-use crate::ownership::{Error, Owner, Ownership, ServedBy, SessionHost, SessionLeft};
+use crate::sessions::{Error, Owner, Ownership, ServedBy, SessionHost, SessionLeft};
 
 /// What an operation changes. Whether it is sent to another node again, and what the client is told
 /// then, follows from this and from [`Applied`].
@@ -92,7 +92,7 @@ pub enum TargetGone {
 }
 
 /// Serves a call on the node that has its recipient. If the last attempt fails, see
-/// [`may_be_applied`](crate::ownership::RoutedRequest::may_be_applied) for the earlier ones.
+/// [`may_be_applied`](crate::sessions::RoutedRequest::may_be_applied) for the earlier ones.
 ///
 /// # Errors
 /// Those of the recipient and of the call, also from another node, and [`CallError::timeout`].

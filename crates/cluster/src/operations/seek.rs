@@ -10,7 +10,7 @@ use super::{
     Addressed, Call, CallError, Effect, Here, Located, Operations, OwnerCall, Peers, Recipient,
     route,
 };
-use crate::ownership::{Error, LocalSession, Ownership, SessionChange};
+use crate::sessions::{Error, LocalSession, Ownership, SessionChange};
 
 /// A running session of any principal.
 #[derive(Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl<P: Peers> Operations<'_, P> {
     /// were: it does not hold them, their commit is not the expected one, or it has ended.
     ///
     /// # Errors
-    /// Those of [`find_session`](crate::ownership::Ownership::find_session) and of a seek, also
+    /// Those of [`find_session`](crate::sessions::Ownership::find_session) and of a seek, also
     /// from another node. The outcome is unknown if the session has moved, but not committed.
     pub async fn seek(
         &self,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sluice_runtime::Deadline;
 use tokio::time::Instant;
 
-use crate::ownership::SubscribeDeadlines;
+use crate::sessions::SubscribeDeadlines;
 
 /// The time for every request except polls.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

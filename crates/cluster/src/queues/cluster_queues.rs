@@ -26,7 +26,7 @@ use super::rights::ViewCheck;
 use super::{Error, QueueAccess, RunningQueue};
 use crate::NodeIdentity;
 use crate::operations::{AckOnDelivery, CallError, Located};
-use crate::ownership::{self, Owner, RoutedRequest};
+use crate::sessions::{self, Owner, RoutedRequest};
 
 /// The maximum time between two checks while a request waits for an owner.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -263,7 +263,7 @@ impl ClusterQueues {
                     None => this.owned.wants_check.notify_one(),
                 },
                 _ if request.is_forwarded() => {
-                    return Err(ownership::Error::Misdirected { epoch: None }.into());
+                    return Err(sessions::Error::Misdirected { epoch: None }.into());
                 }
                 Some(node) => {
                     if let Some(address) = request.reachable_address(&node, &this.registry) {
@@ -290,7 +290,7 @@ impl ClusterQueues {
                 Some(error @ sluice_queues::Error::Kafka(_)) if is_late => {
                     return Err(Error::Queue(error).into());
                 }
-                _ if is_late => return Err(ownership::Error::OwnerUnavailable.into()),
+                _ if is_late => return Err(sessions::Error::OwnerUnavailable.into()),
                 _ => drop(
                     timeout_at(
                         deadline.instant().min(Instant::now() + RECHECK_INTERVAL),

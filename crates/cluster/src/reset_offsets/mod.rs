@@ -25,7 +25,7 @@ use sluice_raft::{Node, RegistryHandle, Session};
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
-use sluice_wire::admin::ResetResult;
+use sluice_api_types::admin::ResetResult;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::holders::Holders;
@@ -33,7 +33,7 @@ use crate::operations::{
     Applied, Call, CallError, Operations, OperatorSeek, PeerCall, Peers, RequestStep,
     ask_living_nodes,
 };
-use crate::{NodeIdentity, ownership};
+use crate::{NodeIdentity, sessions};
 
 const ROUND_DELAY: Duration = Duration::from_millis(250);
 /// Each attempt can make a session deliver records again, so their number is limited.
@@ -155,7 +155,7 @@ impl<P: Peers> OffsetResetter<'_, P> {
             Err(error) => return Err(error.into()),
         };
         let caught_up = self.registry.catch_up().await;
-        caught_up.map_err(|_| CallError::from(ownership::Error::NoQuorum))?;
+        caught_up.map_err(|_| CallError::from(sessions::Error::NoQuorum))?;
         if self.operations.queues.uses_group(self.group) {
             let detail = "This is the group of a queue, which only shows its progress there. To deliver records again, start a replay of the queue. To skip a message, cancel it.";
             return Err(E::group_has_members(detail.to_owned()));

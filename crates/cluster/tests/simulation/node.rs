@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use sluice_cluster::ownership::{ClusterSessionRegistry, Ownership};
+use sluice_cluster::sessions::{ClusterSessionRegistry, Ownership};
 use sluice_cluster::{ClusterMember, NodeHealth, RaftMembership};
 use sluice_raft::agent::{AgentOptions, HeartbeatSource, KafkaContact, NodeAgent};
 use sluice_raft::{Consensus, ConsensusTiming, Options, ProtocolVersion, RaftMember};

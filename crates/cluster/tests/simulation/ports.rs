@@ -15,12 +15,12 @@ use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sluice_admission::AccessControl;
+use sluice_access::AccessControl;
 use sluice_cluster::operations::{
     Addressed, Attempt, Call, CallError, Effect, Here, Located, OwnerCall, PeerError, PeerResponse,
     Peers, Recipient,
 };
-use sluice_cluster::ownership::Owner;
+use sluice_cluster::sessions::Owner;
 use sluice_cluster::queues::StorageFactory;
 use sluice_cluster::{ControlThread, NodeHealth};
 use sluice_config::{Config, Flags};

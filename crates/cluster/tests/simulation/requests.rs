@@ -13,7 +13,7 @@ use sluice_cluster::operations::{
     Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Links, Located,
     OwnerCall, PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
 };
-use sluice_cluster::ownership::{DeleteReason, Error, LocalSession, Owner, RoutedRequest};
+use sluice_cluster::sessions::{DeleteReason, Error, LocalSession, Owner, RoutedRequest};
 use sluice_raft::{NodeState, RegistryHandle, SessionView};
 use sluice_types::{ConsumerId, Epoch, Limit, NodeId, SessionSpec};
 use tokio::sync::oneshot;

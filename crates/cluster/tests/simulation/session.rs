@@ -11,7 +11,7 @@ use sluice_actors::{
     ResumeFrom, SessionEnd, SessionError, SessionRegistry, SessionRegistryError, SessionSnapshot,
     SnapshotState,
 };
-use sluice_cluster::ownership::{ClusterSessionRegistry, RunningSession, SessionHost};
+use sluice_cluster::sessions::{ClusterSessionRegistry, RunningSession, SessionHost};
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::{Admission, Deadline};
 use sluice_types::{

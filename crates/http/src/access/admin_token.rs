@@ -8,7 +8,7 @@ use std::path::Path;
 
 use actix_web::http::header::HeaderMap;
 use ring::digest::{SHA256, digest};
-use sluice_wire::admin::TOKEN_HEADER;
+use sluice_api_types::admin::TOKEN_HEADER;
 use tempfile::NamedTempFile;
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use actix_http::{HttpMessage, Request};
 use actix_web::http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use sluice_admission::{InvalidCredential, RequestCredentials};
+use sluice_access::{InvalidCredential, RequestCredentials};
 use sluice_types::Timestamp;
 
 use crate::tls::ClientCertificate;

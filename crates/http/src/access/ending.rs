@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access_rules::{Grant, RequiredRights, Rules};
-use sluice_admission::AccessControl;
+use sluice_access::AccessControl;
 use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
 use sluice_access_rules::{Caller, RequiredRights};
-use sluice_admission::usage::RecordCounts;
+use sluice_access::usage::RecordCounts;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, TopicTail};
 use sluice_runtime::{Deadline, Reservation};
@@ -146,7 +146,7 @@ mod tests {
     use actix_web::http::Method;
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
-    use sluice_cluster::ownership::RoutedRequest;
+    use sluice_cluster::sessions::RoutedRequest;
     use tokio::time::Instant;
 
     use super::*;

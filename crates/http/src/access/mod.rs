@@ -1,4 +1,4 @@
-//! Holds the HTTP side of access control. `sluice-admission` decides who has sent a request.
+//! Holds the HTTP side of access control. `sluice-access` decides who has sent a request.
 //!
 //! ```text
 //! admin_token.rs     recognises commands that run beside the node

@@ -11,5 +11,5 @@ mod tests;
 pub use problem::{Problem, http_status, invalid_field, invalid_fields};
 pub use problem::{kafka_timeout, node_excluded, schema_registry_not_configured, shutting_down};
 pub use record::{all_records_failed, produced_record, record_problem};
-pub use sluice_wire::errors::FieldError;
-pub use sluice_wire::problem::{Applied, Code, Origin};
+pub use sluice_api_types::errors::FieldError;
+pub use sluice_api_types::problem::{Applied, Code, Origin};

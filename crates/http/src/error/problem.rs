@@ -7,11 +7,11 @@ use actix_web::http::StatusCode;
 use serde_json::{Map, Value, json};
 use sluice_access_rules::AccessDenied;
 use sluice_actors::SessionError;
-use sluice_admission::{NotIdentified, RateLimited};
-use sluice_cluster::{NodeAdminError, ownership, queues};
+use sluice_access::{NotIdentified, RateLimited};
+use sluice_cluster::{NodeAdminError, queues, sessions};
 use sluice_raft::agent::NodeChangeError;
 use sluice_types::{Limit, Partitions, Right};
-use sluice_wire::errors::FieldError;
+use sluice_api_types::errors::FieldError;
 
 use super::Code;
 
@@ -136,9 +136,9 @@ impl From<Limit> for Problem {
     }
 }
 
-impl From<ownership::Error> for Problem {
-    fn from(error: ownership::Error) -> Self {
-        use ownership::Error;
+impl From<sessions::Error> for Problem {
+    fn from(error: sessions::Error) -> Self {
+        use sessions::Error;
         match error {
             Error::Session(error) => error.into(),
             Error::AccessDenied(denied) => denied.into(),
@@ -226,7 +226,7 @@ impl From<SessionError> for Problem {
             SessionError::Kafka(error) => error.into(),
             SessionError::ShuttingDown => shutting_down(),
             SessionError::NotOnThisNode | SessionError::HandoverInProgress => {
-                ownership::Error::OwnerUnavailable.into()
+                sessions::Error::OwnerUnavailable.into()
             }
             SessionError::SessionFailed => Self::new(
                 Code::SessionFailed,
@@ -272,7 +272,7 @@ impl From<sluice_kafka::Error> for Problem {
     fn from(error: sluice_kafka::Error) -> Self {
         use sluice_kafka::Error;
         match error {
-            Error::Fenced => ownership::Error::OwnerUnavailable.into(),
+            Error::Fenced => sessions::Error::OwnerUnavailable.into(),
             Error::ShuttingDown => shutting_down(),
             Error::LimitReached(limit) => limit.into(),
             Error::RequestTooLarge { limit, key } => Self::new(
@@ -558,7 +558,7 @@ impl From<queues::Error> for Problem {
             .with("order", json!(order)),
             Error::NeedsRecovery(cause) => needs_recovery(Code::RecoveryRequired, &cause),
             Error::TooManyQueues => Limit::Queues.into(),
-            Error::NoQuorum => ownership::Error::NoQuorum.into(),
+            Error::NoQuorum => sessions::Error::NoQuorum.into(),
             Error::UpgradeInProgress => SessionError::UpgradeInProgress.into(),
             Error::OutcomeUnknown => Self::new(
                 Code::OutcomeUnknown,
@@ -589,7 +589,7 @@ impl From<sluice_queues::Error> for Problem {
         use sluice_queues::Error;
         match error {
             Error::Kafka(error) => error.into(),
-            Error::Closed => ownership::Error::OwnerUnavailable.into(),
+            Error::Closed => sessions::Error::OwnerUnavailable.into(),
             Error::UnusableLog(_) => {
                 Self::new(Code::DeliveryLogUnusable, to_sentence(&error.to_string()))
             }

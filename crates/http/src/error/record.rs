@@ -7,7 +7,7 @@ use serde_json::json;
 use sluice_formats::MissingSchema;
 use sluice_kafka::{RecordError, RecordOutcome};
 use sluice_types::{Limit, TopicName};
-use sluice_wire::produce::{ApiRecordError, ProducedRecord};
+use sluice_api_types::produce::{ApiRecordError, ProducedRecord};
 
 use super::problem::to_sentence;
 use super::{Code, Problem};

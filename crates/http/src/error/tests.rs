@@ -7,7 +7,7 @@ use expect_test::expect_file;
 use serde_json::json;
 use sluice_kafka::{Error, RecordError};
 use sluice_types::{Limit, Partitions};
-use sluice_wire::problem::{Entry, SECTIONS};
+use sluice_api_types::problem::{Entry, SECTIONS};
 
 use super::*;
 
@@ -95,7 +95,7 @@ fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
 #[test]
 fn the_docs_page_is_up_to_date() {
     const MARK: &str =
-        "<!-- `make reference` generates the rest from crates/wire/src/problem/code.rs. -->\n";
+        "<!-- `make reference` generates the rest from crates/api-types/src/problem/code.rs. -->\n";
     let current = include_str!("../../../../docs/reference/errors.md");
     let mut page = format!("{}{MARK}", current.split_once(MARK).unwrap().0);
     for (heading, codes) in SECTIONS {

@@ -14,10 +14,10 @@ use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{FutureExt, StreamExt};
 use sluice_access_rules::Caller;
-use sluice_admission::audit::{Counts, Operation};
-use sluice_admission::usage::RecordCounts;
+use sluice_access::audit::{Counts, Operation};
+use sluice_access::usage::RecordCounts;
 use sluice_runtime::{Count, Reservation};
-use sluice_wire::admin::ListedStream;
+use sluice_api_types::admin::ListedStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use sluice_types::TopicName;
-use sluice_wire::admin::ListedStream;
+use sluice_api_types::admin::ListedStream;
 
 use crate::request::context::RequestContext;
 

@@ -30,7 +30,7 @@ pub(crate) use body::EventBody;
 use body::OpenStream;
 pub use events::{Events, Framing};
 use list::StreamList;
-use sluice_wire::admin::ListedStream;
+use sluice_api_types::admin::ListedStream;
 
 use crate::error::{Code, Problem, http_status, node_excluded, shutting_down};
 use crate::reply::Reply;

@@ -11,7 +11,7 @@
 //! }
 //! ```
 //! The struct is both the parser and the schema. Limits stand in the types of its fields
-//! ([`sluice_wire::fields`]). A field that is absent gets the default of its schema, so do not use
+//! ([`sluice_api_types::fields`]). A field that is absent gets the default of its schema, so do not use
 //! `#[deserr(default)]`. A `null` counts as absent, because typed clients send it for fields that
 //! are not set. Unknown fields are refused. Errors are reported in the order of the fields.
 
@@ -25,8 +25,8 @@ use std::rc::Rc;
 use deserr::Deserr;
 use serde_json::{Map, Value, json};
 use sluice_types::Filter;
-use sluice_wire::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
-use sluice_wire::filter::{FILTER_NAMES, add_parameter, check_size};
+use sluice_api_types::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
+use sluice_api_types::filter::{FILTER_NAMES, add_parameter, check_size};
 use utoipa::ToSchema;
 
 use crate::error::{FieldError, Problem};

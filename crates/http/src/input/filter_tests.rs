@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use sluice_types::Filter;
-use sluice_wire::fields::NoFields;
-use sluice_wire::filter::{ApiFilter, MAX_TEXTS};
+use sluice_api_types::fields::NoFields;
+use sluice_api_types::filter::{ApiFilter, MAX_TEXTS};
 
 use super::{FieldErrors, Fields};
 

@@ -15,7 +15,7 @@ pub mod test_inputs;
 
 pub(crate) use fields::declared_fields;
 pub use fields::{Fields, RequestType};
-pub use sluice_wire::errors::{FieldErrors, must_be};
+pub use sluice_api_types::errors::{FieldErrors, must_be};
 
 use sluice_types::TopicName;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, StreamExt};
 use sluice_access_rules::RequiredRights;
-use sluice_admission::audit::{AuditedAction, AuditedRequest, Counts, Operation};
+use sluice_access::audit::{AuditedAction, AuditedRequest, Counts, Operation};
 use sluice_runtime::Reservation;
 use sluice_types::Limit;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -7,8 +7,8 @@ mod errors;
 mod schemas;
 
 use serde_json::{Value, json};
-use sluice_wire::fields::ApiTopicName;
-use sluice_wire::problem::ApiProblem;
+use sluice_api_types::fields::ApiTopicName;
+use sluice_api_types::problem::ApiProblem;
 use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
@@ -19,7 +19,7 @@ use utoipa::openapi::{
 };
 
 pub use schemas::{Schemas, field_among, fields_absent, fields_present};
-pub use sluice_wire::schema::{INLINE, schema_from_json};
+pub use sluice_api_types::schema::{INLINE, schema_from_json};
 
 use crate::api_definition::ApiDefinition;
 use crate::reply::JSON;

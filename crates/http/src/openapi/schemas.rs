@@ -1,6 +1,6 @@
 //! Collects the schemas of the document, and adds what utoipa's derive cannot express:
 //!
-//! - A type with [`inline_schema!`](sluice_wire::inline_schema) is written out at each field.
+//! - A type with [`inline_schema!`](sluice_api_types::inline_schema) is written out at each field.
 //! - A field with a default is not required, and can be `null`.
 //! - In a description, `{min}`, `{max}` and `{default}` stand for those values of the schema.
 //!
@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use sluice_wire::schema::{INLINE, schema_from_json};
+use sluice_api_types::schema::{INLINE, schema_from_json};
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{Components, OpenApi, Ref, RefOr, Required};

@@ -14,7 +14,7 @@ use sluice_cluster::operations::{
     AckOnDelivery, Addressed, Attempt, Call, CodedError, Links, OwnerCall, PeerCall, PeerError,
     PeerResponse, Peers, Recipient,
 };
-use sluice_cluster::ownership::Owner;
+use sluice_cluster::sessions::Owner;
 use sluice_config::ClusterSettings;
 use sluice_raft::Node;
 use sluice_runtime::{HeldBytes, ResponseBudget};

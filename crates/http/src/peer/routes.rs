@@ -12,7 +12,7 @@ use sluice_cluster::operations::{
     Addressed, AttachedRecords, Call, CallError, CodedError, NodeOf, OwnerCall, Payload, PeerCall,
     Recipient, ToQueue,
 };
-use sluice_cluster::ownership::RoutedRequest;
+use sluice_cluster::sessions::RoutedRequest;
 use sluice_runtime::Reservation;
 use sluice_transport::IncomingBody;
 use sluice_types::{Limit, NodeName};

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use sluice_access_rules::Caller;
 use sluice_cluster::Watchdog;
 use sluice_cluster::operations::CallError;
-use sluice_cluster::ownership::Error::Misdirected;
+use sluice_cluster::sessions::Error::Misdirected;
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
 use sluice_transport::{AcceptedConnection, Lane, Outcome, Request, Responder};
 use sluice_types::Epoch;

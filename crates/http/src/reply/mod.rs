@@ -19,7 +19,7 @@ use actix_web::http::header::{
 use bytes::Bytes;
 use serde::Serialize;
 use sluice_cluster::operations::{AckOnDelivery, Payload};
-use sluice_cluster::ownership;
+use sluice_cluster::sessions;
 use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
 use sluice_types::PrincipalName;
@@ -284,7 +284,7 @@ impl Reply {
         self.compress(encoding, principal).await;
         if !self.check_before_sending().await {
             // The session has moved to another node in the meantime.
-            self = Self::problem(&ownership::Error::OwnerUnavailable.into(), dialect);
+            self = Self::problem(&sessions::Error::OwnerUnavailable.into(), dialect);
             self.add_line_break();
         }
         let mut response = HttpResponse::build(self.status);

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use serde_json::Value;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
 use sluice_cluster::operations::{AttachedRecords, Call, CallError, RequestTimes, TimeLimit};
-use sluice_cluster::ownership::{self, RoutedRequest};
+use sluice_cluster::sessions::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::Reservation;
 use sluice_types::{ConsumerId, ConsumerName, Limit, TopicName};
-use sluice_wire::fields::NoFields;
+use sluice_api_types::fields::NoFields;
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
@@ -191,7 +191,7 @@ impl RequestContext {
     pub fn path_consumer_id(&self) -> Result<ConsumerId, Problem> {
         let name = self.path_param("id").parse::<ConsumerName>().ok();
         let id = name.map(ConsumerId::from).filter(|id| !id.is_shared());
-        let id = id.ok_or(ownership::Error::ConsumerNotFound)?;
+        let id = id.ok_or(sessions::Error::ConsumerNotFound)?;
         Ok(self.own_session(id))
     }
 

@@ -6,8 +6,8 @@ use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use futures::future::LocalBoxFuture;
 use sluice_access_rules::{Caller, RequiredRights};
-use sluice_admission::Purpose;
-use sluice_admission::audit::AuditedAction;
+use sluice_access::Purpose;
+use sluice_access::audit::AuditedAction;
 pub use sluice_cluster::operations::Effect;
 pub use sluice_monitor::Activity;
 use sluice_types::AdminRight;
@@ -223,7 +223,7 @@ macro_rules! operation {
                 $crate::route::RouteAccess::Principals,
             ][0],
             effect: $crate::route::Effect::$effect,
-            audit: sluice_admission::audit::AuditedAction::$audit,
+            audit: sluice_access::audit::AuditedAction::$audit,
             when_busy: [
                 $($crate::route::WhenBusy::$when_busy $(($crate::route::Activity::$activity))?,)?
                 $crate::route::WhenBusy::Refuse($crate::route::Activity::Other),
@@ -255,8 +255,8 @@ macro_rules! operation {
             ][0],
             effect: [$($crate::route::Effect::$effect,)? $crate::route::Effect::Read][0],
             audit: [
-                $(sluice_admission::audit::AuditedAction::$audit,)?
-                sluice_admission::audit::AuditedAction::View,
+                $(sluice_access::audit::AuditedAction::$audit,)?
+                sluice_access::audit::AuditedAction::View,
             ][0],
             when_busy: [
                 $($crate::route::WhenBusy::$when_busy $(($crate::route::Activity::$activity))?,)?

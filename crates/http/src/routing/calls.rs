@@ -3,7 +3,7 @@
 use sluice_cluster::operations::{
     Applied, CallError, CodedError, Operations, PeerCall, RequestStep, ask_living_nodes,
 };
-use sluice_cluster::ownership;
+use sluice_cluster::sessions;
 use sluice_cluster::reset_offsets::{OffsetResetter, ResetError};
 use sluice_raft::{Node, Session};
 use sluice_types::{GroupId, NodeName};
@@ -69,7 +69,7 @@ impl From<CallError> for Problem {
                     "This node cannot reach {owner}, which must serve the request and is running; try again on another node."
                 ),
             ),
-            CallError::TargetGone(_) => ownership::Error::OwnerUnavailable.into(),
+            CallError::TargetGone(_) => sessions::Error::OwnerUnavailable.into(),
             CallError::TimedOut => kafka_timeout(),
             CallError::OutcomeUnknown => Self::new(
                 Code::OutcomeUnknown,

@@ -3,7 +3,7 @@
 
 use sluice_access_rules::Caller;
 use sluice_cluster::operations::{Addressed, Call, CallError, NodeOf, OwnerCall, Recipient, route};
-use sluice_cluster::ownership::{self, Ownership, ServedBy};
+use sluice_cluster::sessions::{self, Ownership, ServedBy};
 use sluice_cluster::queues::ClusterQueues;
 use sluice_services::Services;
 use sluice_types::ConsumerId;
@@ -154,7 +154,7 @@ where
     let routed = route(&state.ownership, &state.peers, node, call, addressed).await;
     let mut result = match routed {
         // The entry node needs its epoch.
-        Err(error @ CallError::Session(ownership::Error::Misdirected { .. })) => return Err(error),
+        Err(error @ CallError::Session(sessions::Error::Misdirected { .. })) => return Err(error),
         routed => routed.map_err(Problem::from),
     };
     let Some(id) = addressed.to.consumer_id() else {
@@ -206,7 +206,7 @@ mod tests {
     use actix_web::test::TestRequest;
     use serde::{Deserialize, Serialize};
     use sluice_cluster::operations::{Effect, Here, Located, TimeLimit};
-    use sluice_cluster::ownership::{Owner, RoutedRequest};
+    use sluice_cluster::sessions::{Owner, RoutedRequest};
     use sluice_types::{Epoch, Incarnation};
     use tokio::time::Instant;
 
@@ -266,7 +266,7 @@ mod tests {
             if self.has_quorum {
                 Ok(())
             } else {
-                Err(ownership::Error::NoQuorum.into())
+                Err(sessions::Error::NoQuorum.into())
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Says which kinds of alerts and events a team can get. No match here may have a `_` arm.
 
-use sluice_wire::admin::{AlertKind, Event, EventKind};
+use sluice_api_types::admin::{AlertKind, Event, EventKind};
 
 use crate::prelude::*;
 

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access_rules::Caller;
-use sluice_cluster::ownership::Error;
+use sluice_cluster::sessions::Error;
 use sluice_cluster::queues::QueueAccess;
 use sluice_kafka::admin::MemberDescription;
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
@@ -36,8 +36,8 @@ use crate::prelude::*;
 use crate::sessions::SessionToDelete;
 use kinds::Subject;
 pub(crate) use redact::Redact;
-use sluice_wire::admin::{Alert, Event, GroupReading};
-use sluice_wire::queues::Worker;
+use sluice_api_types::admin::{Alert, Event, GroupReading};
+use sluice_api_types::queues::Worker;
 
 /// How long Kafka may take to say whether a user may view a queue.
 const ACL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use sluice_wire::admin::{
+use sluice_api_types::admin::{
     Alert, AlertKind, AlertList, BacklogCurve, BacklogSample, Cause, ClientRequests, ConsumerList,
     Diagnosis, Event, EventKind, EventList, GroupDescription, GroupList, GroupMember,
     GroupPartition, InspectedConsumer, ListedConsumer, ListedGroup, LiveSession, NativeGroups,
     SessionPartition,
 };
-use sluice_wire::queues::{InspectedQueue, InspectedQueues, Worker, WorkerId, WorkerList};
+use sluice_api_types::queues::{InspectedQueue, InspectedQueues, Worker, WorkerId, WorkerList};
 use uuid::Uuid;
 
 /// The original names the producer, which can belong to another team.

@@ -6,7 +6,7 @@ mod agent;
 mod failures;
 mod following;
 mod forwarding;
-mod ownership;
+mod sessions;
 mod queue_owners;
 mod restarts;
 mod scaling;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_cluster::NodeAdminError;
-use sluice_cluster::ownership::SessionHost;
+use sluice_cluster::sessions::SessionHost;
 use sluice_raft::agent::{ClusterReport, NodeChangeError};
 use sluice_raft::{NodeState, SessionView};
 use sluice_types::{Claim, ConsumerId, CreationStamp};

@@ -1,6 +1,6 @@
 //! Processes that have no lease, or whose incarnation has ended.
 
-use sluice_cluster::ownership::{NodeProcess, Owner};
+use sluice_cluster::sessions::{NodeProcess, Owner};
 use sluice_raft::NodeState;
 use sluice_raft::agent::NodePhase;
 

@@ -9,7 +9,7 @@ use sluice_raft::{
 use sluice_types::{Incarnation, NodeId, Timestamp};
 
 use super::*;
-use crate::ownership::fixtures::spec;
+use crate::sessions::fixtures::spec;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 

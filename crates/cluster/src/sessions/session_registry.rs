@@ -228,7 +228,7 @@ mod tests {
 
     use super::*;
     use crate::membership::NodeInfo;
-    use crate::ownership::fixtures::spec;
+    use crate::sessions::fixtures::spec;
 
     fn node() -> NodeId {
         NodeId {

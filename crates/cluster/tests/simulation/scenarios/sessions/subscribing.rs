@@ -1,6 +1,6 @@
 //! Subscribes create a session, and only one.
 
-use sluice_cluster::ownership::RunningSession;
+use sluice_cluster::sessions::RunningSession;
 
 use super::*;
 

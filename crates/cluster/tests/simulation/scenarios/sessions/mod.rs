@@ -18,7 +18,7 @@ use futures::FutureExt;
 use sluice_access_rules::Caller;
 use sluice_actors::{EndReason, ResumeFrom, SessionError};
 use sluice_cluster::operations::{Call, CallError, Effect, Located};
-use sluice_cluster::ownership::{
+use sluice_cluster::sessions::{
     Error, Ownership, RoutedRequest, SessionDescription, SessionHost, SubscribeResult,
 };
 use sluice_raft::rebalance::RequestedMove;

@@ -1,6 +1,6 @@
 //! Failed sessions are opened again, and requests wait for them.
 
-use sluice_cluster::ownership::RunningSession;
+use sluice_cluster::sessions::RunningSession;
 
 use super::*;
 

@@ -154,7 +154,7 @@ mod tests {
     use sluice_types::Principal;
 
     use super::*;
-    use crate::ownership::fixtures::new_session;
+    use crate::sessions::fixtures::new_session;
 
     const BILLING: &str = r#"
         [principal.billing]

@@ -506,7 +506,7 @@ impl PendingSubscribes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::fixtures::spec;
+    use crate::sessions::fixtures::spec;
 
     #[test]
     fn a_delete_overtakes_the_subscribes_before_it_and_no_others() {

@@ -1,6 +1,7 @@
 //! Copies the source of librdkafka from rdkafka-sys, applies `patches/`, and builds a static library.
 //!
-//! `.cargo/config.toml` overrides the build script of rdkafka-sys, so this is the only librdkafka.
+//! Outside this workspace, rdkafka-sys also builds the original. None of it is linked: our library
+//! comes first and whole, so it leaves no symbol for the other to define.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,6 @@ fn build() -> Result<()> {
     for input in OWN_FILES.iter().chain(&["patches", "Cargo.toml"]) {
         println!("cargo::rerun-if-changed={input}");
     }
-    check_override()?;
     let copy = Path::new(&env::var("OUT_DIR")?).join("librdkafka");
     if copy.exists() {
         fs::remove_dir_all(&copy)?;
@@ -44,23 +44,12 @@ fn build() -> Result<()> {
     run(Command::new("cp").arg("-R").arg(source).arg(&copy))?;
     apply_changes(&copy)?;
     compile(&copy)?;
+    // Under its usual name, the search for the library could find that of rdkafka-sys.
+    let built = copy.join("src/librdkafka.a");
+    fs::rename(&built, built.with_file_name("libsluice_rdkafka.a"))?;
     println!("cargo::rustc-link-search=native={}/src", copy.display());
-    // rdkafka calls the library without depending on this crate, so it may be linked after it.
-    println!("cargo::rustc-link-lib=static:+whole-archive=rdkafka");
+    println!("cargo::rustc-link-lib=static:+whole-archive=sluice_rdkafka");
     Ok(())
-}
-
-/// Fails if rdkafka-sys builds its own librdkafka, which lacks the patches.
-fn check_override() -> Result<()> {
-    if env::var_os("DEP_RDKAFKA_REPLACED_BY").is_some() {
-        return Ok(());
-    }
-    let target = env::var("TARGET")?;
-    let message = format!(
-        "Sluice builds its own librdkafka. Add these lines to .cargo/config.toml, in the folder \
-         where you run cargo:\n[target.{target}.rdkafka]\nreplaced_by = \"sluice-librdkafka\""
-    );
-    Err(message.into())
 }
 
 /// Returns the folder of librdkafka in the package rdkafka-sys, which cargo has downloaded.

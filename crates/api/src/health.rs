@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use sluice_cluster::{Absence, RaftMembership};
-use sluice_http::error::{node_excluded, shutting_down};
 use sluice_api_types::access::ApiAccessMode;
 use sluice_api_types::health::{ComponentStatus, LivezResponse, ReadyzResponse};
+use sluice_cluster::{Absence, RaftMembership};
+use sluice_http::error::{node_excluded, shutting_down};
 
 use crate::prelude::*;
 

@@ -4,6 +4,9 @@ pub(crate) use deserr::Deserr;
 pub(crate) use serde::{Deserialize, Serialize};
 pub(crate) use serde_json::{Value, json};
 pub(crate) use sluice_access_rules::RequiredRights;
+pub(crate) use sluice_api_types::fields::*;
+pub(crate) use sluice_api_types::filter::{ApiFilter, FilterParameters};
+pub(crate) use sluice_api_types::{choice, inline_schema};
 pub(crate) use sluice_cluster::operations::{
     Call, CallError, Effect, Here, Located, OwnerCall, Payload, Recipient, RequestStep, TimeLimit,
 };
@@ -29,7 +32,4 @@ pub(crate) use sluice_types::{
     ConsumerId, Filter, Format, GroupId, NodeName, Offset, Partition, Partitions, QueueName,
     ReadFilter, Timestamp, TopicName, TopicPartition,
 };
-pub(crate) use sluice_api_types::fields::*;
-pub(crate) use sluice_api_types::filter::{ApiFilter, FilterParameters};
-pub(crate) use sluice_api_types::{choice, inline_schema};
 pub(crate) use utoipa::ToSchema;

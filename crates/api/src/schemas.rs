@@ -1,7 +1,7 @@
 //! Handles `GET /api/schemas`, which looks a schema up in the schema registry.
 
-use sluice_formats::{SchemaError, SchemaQuery, SchemaRef};
 use sluice_api_types::schemas::{LookUpQuery, SchemaResponse};
+use sluice_formats::{SchemaError, SchemaQuery, SchemaRef};
 
 use crate::prelude::*;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
-use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
-use sluice_kafka::client::LogBounds;
-use sluice_types::{AdminRight, Offsets};
 use sluice_api_types::topics::{
     CreateTopicRequest, OpenTransaction, PartitionDescription, TopicDescription,
 };
+use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
+use sluice_kafka::client::LogBounds;
+use sluice_types::{AdminRight, Offsets};
 
 use crate::prelude::*;
 use crate::topic_admin::topic_admin;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use sluice_access_rules::{Identity, Pattern, Rate, Rights, RoleList};
-use sluice_types::AdminRight;
 use sluice_api_types::access::{
     ApiAccessMode, ApiAdminRight, ApiCredentialKind, ApiPort, FilteredTopics, PrincipalLimits,
     WhoamiResponse,
 };
+use sluice_types::AdminRight;
 
 use crate::prelude::*;
 

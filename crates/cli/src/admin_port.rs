@@ -8,9 +8,9 @@ use std::time::Duration;
 use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sluice_runtime::{http_client_builder, root_cause};
 use sluice_api_types::admin::TOKEN_HEADER;
 use sluice_api_types::problem::{ApiProblem, Code};
+use sluice_runtime::{http_client_builder, root_cause};
 
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
 use super::pinned_tls::{ClientFiles, pinned_client_config};

@@ -11,10 +11,14 @@ use reqwest::{RequestBuilder, Response};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
-use sluice_types::{Format, HeadersFormat, Offset, ProtobufNames, TopicName};
 use sluice_api_types::errors::parse_field;
-use sluice_api_types::fields::{ApiFormat, ApiHeadersFormat, ApiProtobufNames, Limit, LogTime, Text};
-use sluice_api_types::streams::{StartOffsets, StreamPartitions, StreamStart, TopicStreamQuery, Until};
+use sluice_api_types::fields::{
+    ApiFormat, ApiHeadersFormat, ApiProtobufNames, Limit, LogTime, Text,
+};
+use sluice_api_types::streams::{
+    StartOffsets, StreamPartitions, StreamStart, TopicStreamQuery, Until,
+};
+use sluice_types::{Format, HeadersFormat, Offset, ProtobufNames, TopicName};
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::time::sleep;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use reqwest::Method;
 use serde::Serialize;
-use sluice_types::{GroupId, Offset, Partition, TopicName, TopicPartition};
 use sluice_api_types::admin::{
     Alert, AlertQuery, Destination, Event, EventList, EventQuery, GroupDescription, GroupList,
     GroupQuery, ListLimit, NativeGroups, PartitionReset, ResetOffsetsPreview, ResetOffsetsQuery,
@@ -14,6 +13,7 @@ use sluice_api_types::by_partition::ByPartition;
 use sluice_api_types::fields::{
     ApiOffset, ApiTopicName, Flag, LogTime, OffsetInQuery, PartitionInQuery, Text,
 };
+use sluice_types::{GroupId, Offset, Partition, TopicName, TopicPartition};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::exit_status::EXIT_REFUSED;

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use sluice_types::{Format, TopicName};
 use sluice_api_types::fields::ProduceFormat;
 use sluice_api_types::produce::{ApiProduceRequest, NewRecord, ProduceQuery, ProduceResponse};
+use sluice_types::{Format, TopicName};
 use tokio::time::sleep;
 
 use super::admin_port::{AdminPort, Client, Failure};

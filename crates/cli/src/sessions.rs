@@ -1,13 +1,13 @@
 //! `sluice sessions` lists the sessions of the cluster, explains one, or ends it.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use sluice_types::{ConsumerId, GroupId};
 use sluice_api_types::admin::{
     ApiSessionOrder, ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListLimit,
     ListedConsumer, SessionOrder,
 };
 use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{ApiGroupId, Text};
+use sluice_types::{ConsumerId, GroupId};
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::{Table, duration, utc_time};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use sluice_types::{Clock, Offset, SystemClock, Timestamp};
 use sluice_api_types::fields::{LogTime, OffsetInQuery};
+use sluice_types::{Clock, Offset, SystemClock, Timestamp};
 
 const TIME_FORMS: &str = "a time ago such as 1h, an RFC 3339 time such as 2026-01-31T12:00:00Z, or milliseconds since 1970";
 

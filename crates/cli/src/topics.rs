@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use sluice_types::TopicName;
 use sluice_api_types::fields::{ApiTopicName, Integer};
 use sluice_api_types::topics::{CreateTopicRequest, ListedTopic, TopicConfigs, TopicDescription};
+use sluice_types::TopicName;
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::Table;

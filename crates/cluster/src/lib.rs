@@ -28,9 +28,9 @@ pub mod kafka_check;
 mod local_id;
 mod membership;
 pub mod operations;
-pub mod sessions;
 pub mod queues;
 pub mod reset_offsets;
+pub mod sessions;
 mod transaction_recovery;
 mod watchdog;
 

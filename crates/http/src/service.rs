@@ -13,8 +13,8 @@ use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERER, VARY, WWW_AUT
 use actix_web::http::{Method, StatusCode, Uri};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use sluice_access_rules::Caller;
 use sluice_access::Allowed;
+use sluice_access_rules::Caller;
 use sluice_cluster::Watchdog;
 use sluice_cluster::sessions::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;

@@ -15,4 +15,6 @@
 
 use libz_sys as _;
 use openssl_sys as _;
+// A crate is linked before those that it uses, so this puts our librdkafka before the original.
+use rdkafka_sys as _;
 use zstd_sys as _;

@@ -13,12 +13,12 @@ use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_actors::LeftOutTopics;
+use sluice_api_types::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
 use sluice_types::{
     GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector, counted,
 };
-use sluice_api_types::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
 use tokio::time::{Instant, timeout};
 
 use crate::{Monitor, OTHER};

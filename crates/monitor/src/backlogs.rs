@@ -4,9 +4,9 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sluice_api_types::admin::BacklogSample;
 use sluice_cluster::operations::PeerCall;
 use sluice_types::{GroupId, QueueName};
-use sluice_api_types::admin::BacklogSample;
 
 use crate::{Monitor, millis};
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
-use sluice_types::{ConsumerId, Timestamp};
 use sluice_api_types::admin::ClientRequests;
+use sluice_types::{ConsumerId, Timestamp};
 
 /// The most kinds of requests that are kept for a session.
 const MAX_KINDS: usize = 12;

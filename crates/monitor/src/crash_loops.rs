@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use sluice_types::{GroupId, Offset, TopicPartition};
 use sluice_api_types::admin::{Cause, Diagnosis, Event, FailedRecord};
+use sluice_types::{GroupId, Offset, TopicPartition};
 
 use crate::Monitor;
 use crate::recorder::EXPIRED_UNCOMMITTED;
@@ -112,8 +112,8 @@ impl Monitor {
 
 #[cfg(test)]
 mod tests {
-    use sluice_types::Partition;
     use sluice_api_types::admin::EventKind;
+    use sluice_types::Partition;
 
     use super::*;
     use crate::events::tests::sample_event;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use sluice_actors::SlowClient;
-use sluice_types::TopicPartition;
 use sluice_api_types::admin::{Cause, Diagnosis};
+use sluice_types::TopicPartition;
 
 use crate::throttling;
 

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sluice_types::{ConsumerId, PrincipalName};
 use sluice_api_types::admin::{Event, EventKind};
+use sluice_types::{ConsumerId, PrincipalName};
 use tokio::sync::watch;
 
 /// How many events a node keeps.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
+use sluice_api_types::admin::{Alert, AlertKind, BacklogSample, Severity};
 use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
 use sluice_raft::Node;
 use sluice_types::QueueName;
-use sluice_api_types::admin::{Alert, AlertKind, BacklogSample, Severity};
 use tokio::time::Instant;
 
 use crate::alerts::info;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use sluice_types::{GroupId, PrincipalName};
 use sluice_api_types::admin::{Alert, Event};
+use sluice_types::{GroupId, PrincipalName};
 
 use crate::Monitor;
 

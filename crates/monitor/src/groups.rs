@@ -11,6 +11,7 @@ use prometheus::{GaugeVec, IntGaugeVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::needed_rights;
+use sluice_api_types::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_kafka::client::LogBounds;
 use sluice_kafka::{Error, LogPosition};
@@ -20,7 +21,6 @@ use sluice_types::{
     AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, Offset, Offsets, PartitionMap,
     Partitions, TopicName, TopicPartition, counted,
 };
-use sluice_api_types::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
 use tokio::time::Instant;
 
 use crate::alerts::{of_diagnosis, warning};

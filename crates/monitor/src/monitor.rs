@@ -8,15 +8,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
 use sluice_actors::Sessions;
+use sluice_api_types::admin::{Alert, Event};
 use sluice_cluster::operations::Peers;
-use sluice_cluster::sessions::SessionObserver;
 use sluice_cluster::queues::ClusterQueues;
+use sluice_cluster::sessions::SessionObserver;
 use sluice_cluster::{NodeHealth, NodeIdentity};
 use sluice_config::MetricsSettings;
 use sluice_kafka::Kafka;
 use sluice_raft::{Consensus, RegistryHandle};
 use sluice_types::{Clock, ConsumerId, Epoch, NodeName, Timestamp};
-use sluice_api_types::admin::{Alert, Event};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

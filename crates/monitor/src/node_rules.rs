@@ -3,9 +3,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use sluice_api_types::admin::{Alert, AlertKind};
 use sluice_raft::{Node, NodeState};
 use sluice_types::{NodeName, Timestamp};
-use sluice_api_types::admin::{Alert, AlertKind};
 use tokio::time::Instant;
 
 use crate::NodeSnapshot;

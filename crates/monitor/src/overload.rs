@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
-use sluice_types::{GroupId, PrincipalName};
 use sluice_api_types::admin::{Alert, AlertKind};
+use sluice_types::{GroupId, PrincipalName};
 use tokio::time::Instant;
 
 use crate::alerts::warning;

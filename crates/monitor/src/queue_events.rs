@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_api_types::admin::{Event, EventKind};
 use sluice_raft::{Node, QueueRevision};
 use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec};
-use sluice_api_types::admin::{Event, EventKind};
 use tokio::time::timeout;
 
 use crate::Monitor;

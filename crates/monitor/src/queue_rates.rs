@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
+use sluice_api_types::admin::QueueRate;
 use sluice_cluster::operations::PeerCall;
 use sluice_queues::QueueStatus;
 use sluice_types::QueueName;
-use sluice_api_types::admin::QueueRate;
 
 use crate::Monitor;
 

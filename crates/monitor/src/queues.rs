@@ -8,11 +8,11 @@ use std::time::Duration;
 use prometheus::{IntCounterVec, IntGaugeVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
+use sluice_api_types::admin::{Alert, AlertKind, EventKind, MessageDetail, Severity};
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::StatusQuery;
 use sluice_queues::{QueueStatus, StuckMessage};
 use sluice_types::{QueueName, QueueSpec, counted};
-use sluice_api_types::admin::{Alert, AlertKind, EventKind, MessageDetail, Severity};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::alerts::{self, critical, info, warning};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::NodeName;
 use sluice_api_types::admin::RateSample;
+use sluice_types::NodeName;
 use tokio::time::{Instant, sleep};
 
 use crate::{Monitor, NodeSnapshot};

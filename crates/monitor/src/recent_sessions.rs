@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use sluice_api_types::admin::{Event, EventKind, GroupReading};
 use sluice_raft::Session;
 use sluice_types::{GroupId, PrincipalName};
-use sluice_api_types::admin::{Event, EventKind, GroupReading};
 
 use crate::Monitor;
 use crate::groups::reading_of_session;

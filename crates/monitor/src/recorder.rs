@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus::IntCounter;
 use sluice_actors::{EndReason, Sessions};
+use sluice_api_types::admin::{Event, EventKind, FailedRecord, GroupReading, Period};
 use sluice_cluster::sessions::{DeleteReason, SessionChange};
 use sluice_raft::{NodeState, RegistryHandle, Session};
 use sluice_types::{Clock, NodeId, Offsets, Partitions, PrincipalName};
-use sluice_api_types::admin::{Event, EventKind, FailedRecord, GroupReading, Period};
 
 use crate::diagnosis::rounded;
 use crate::groups::reading_of_session;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
+use sluice_api_types::admin::{ClientRequests, LiveSession, SessionPartition};
 use sluice_kafka::LogPosition;
 use sluice_raft::Session;
 use sluice_types::{AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicPartition};
-use sluice_api_types::admin::{ClientRequests, LiveSession, SessionPartition};
 use tokio::time::{Instant, sleep};
 
 use crate::diagnosis::{PATIENCE, Symptoms, diagnose};

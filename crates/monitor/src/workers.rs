@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
-use sluice_types::{QueueName, Timestamp};
 use sluice_api_types::queues::{Worker, WorkerId};
+use sluice_types::{QueueName, Timestamp};
 
 /// For how many milliseconds after its last request a worker is listed.
 const RETENTION_MS: i64 = 15 * 60_000;

@@ -7,9 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use reqwest::header::{HeaderValue, RETRY_AFTER};
 use reqwest::{Client, Method, Request, Response, redirect};
-use sluice_access_rules::Caller;
 use sluice_access::usage::{RecordCounts, Usage};
 use sluice_access::webhook::standard_signature;
+use sluice_access_rules::Caller;
 use sluice_config::{LimitSettings, PushSettings};
 use sluice_formats::RecordEncoder;
 use sluice_queues::{MAX_HOLD, Message};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use sluice_api_types::queues::{PushLimit, PushState};
 use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
 use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
@@ -13,7 +14,6 @@ use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{NodeName, PushSpec, QueueName, QueueSpec};
-use sluice_api_types::queues::{PushLimit, PushState};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sluice_api_types::queues::{PushLimit, PushState};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::{NodeName, Offset, QueueName, TopicPartition};
-use sluice_api_types::queues::{PushLimit, PushState};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PushStatus {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use sluice_api_types::fields::{ApiOffset, ApiPartition, ApiTopicName};
+use sluice_api_types::queues::RecordPosition;
 use sluice_formats::filtered_key;
 use sluice_kafka::Record;
 use sluice_types::{Offset, QueueSpec, TopicPartition};
-use sluice_api_types::fields::{ApiOffset, ApiPartition, ApiTopicName};
-use sluice_api_types::queues::RecordPosition;
 
 use crate::dead_letters::{decode_copy, to_copy};
 use crate::message::deliver_at;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+pub use sluice_api_types::queues::{MAX_DELAY, MAX_HOLD, Outcome};
 use sluice_kafka::Record;
 use sluice_types::{QueueName, RecordHeaders, Timestamp};
-pub use sluice_api_types::queues::{MAX_DELAY, MAX_HOLD, Outcome};
 
 use crate::delivery_time::{DELIVER_AT, DeliveryTime};
 use crate::state::{Id, SourceId, TenantId, Token};

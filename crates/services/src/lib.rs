@@ -20,11 +20,11 @@ mod tasks;
 
 use std::sync::Arc;
 
-use sluice_actors::Sessions;
 use sluice_access::usage::Usage;
 use sluice_access::{AccessControl, RequestLimits};
-use sluice_cluster::sessions::Ownership;
+use sluice_actors::Sessions;
 use sluice_cluster::queues::ClusterQueues;
+use sluice_cluster::sessions::Ownership;
 use sluice_cluster::{ClusterMember, ControlThread, NodeHealth, NodeIdentity, TransactionRecovery};
 use sluice_config::Config;
 use sluice_formats::RecordEncoder;

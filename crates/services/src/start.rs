@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_actors::{Sessions, SessionsConfig};
 use sluice_access::usage::Usage;
 use sluice_access::{AccessControl, RequestLimits};
-use sluice_cluster::sessions::{ClusterSessionRegistry, LocalHost, Ownership};
+use sluice_actors::{Sessions, SessionsConfig};
 use sluice_cluster::queues::ClusterQueues;
+use sluice_cluster::sessions::{ClusterSessionRegistry, LocalHost, Ownership};
 use sluice_cluster::{ClusterMember, ControlThread, NodeHealth, TransactionRecovery};
 use sluice_config::Config;
 use sluice_formats::RecordEncoder;

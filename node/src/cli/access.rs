@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use sluice_access_rules::{ApiKey, Explanation, KeyHash, Mode, Rules, section_header};
 use sluice_access::load_rules;
 use sluice_access::webhook::read_secrets;
+use sluice_access_rules::{ApiKey, Explanation, KeyHash, Mode, Rules, section_header};
 use sluice_api::check_ingest_query;
 use sluice_cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED};
 use sluice_cli::terminal::{print_stderr, print_stdout};

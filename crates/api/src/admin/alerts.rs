@@ -1,9 +1,9 @@
 //! Lists the cluster's alerts, and returns the recent history of backlogs.
 
-use sluice_monitor::{AlertsQuery, Backlog, QueueRateHistoryQuery, alerts_of_cluster};
 use sluice_api_types::admin::{
     Alert, AlertList, AlertQuery, BacklogCurve, BacklogQuery, BacklogSample, QueueRate,
 };
+use sluice_monitor::{AlertsQuery, Backlog, QueueRateHistoryQuery, alerts_of_cluster};
 
 use super::scope::{Scope, serve_scoped};
 use super::{Query, ask_all, is_selected};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::{Stream, stream};
 use sluice_access_rules::Rules;
-use sluice_monitor::Monitor;
 use sluice_api_types::admin::{Event, EventKind, EventList, EventQuery};
+use sluice_monitor::Monitor;
 use tokio::sync::watch;
 
 use super::scope::{Scope, serve_scoped};

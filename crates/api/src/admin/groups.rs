@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use sluice_kafka::admin::MemberDescription;
 use sluice_api_types::admin::{
     GroupDescription, GroupList, GroupMember, GroupQuery, ListedGroup, NativeGroups,
 };
+use sluice_kafka::admin::MemberDescription;
 
 use super::Query;
 use super::scope::{Scope, serve_scoped};

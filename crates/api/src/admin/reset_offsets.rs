@@ -1,15 +1,15 @@
 //! Resets the offsets of a consumer group, and shows beforehand what that would do.
 
-use sluice_cluster::reset_offsets::{self, ResetResults};
-use sluice_kafka::client::require_all;
-use sluice_kafka::{Error, SeekTarget};
-use sluice_raft::Session;
-use sluice_types::Offsets;
 use sluice_api_types::admin::{
     PartitionReset, ResetOffsetsPreview, ResetOffsetsQuery, ResetOffsetsRequest,
     ResetOffsetsResponse, ResetResult,
 };
 use sluice_api_types::by_partition::ByPartition;
+use sluice_cluster::reset_offsets::{self, ResetResults};
+use sluice_kafka::client::require_all;
+use sluice_kafka::{Error, SeekTarget};
+use sluice_raft::Session;
+use sluice_types::Offsets;
 
 use super::groups::group_in_path;
 use super::scope::Scope;

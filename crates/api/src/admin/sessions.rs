@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
-use sluice_cluster::operations::PeerCall;
-use sluice_cluster::sessions::{DeleteReason, Error};
-use sluice_monitor::SessionDetail;
-use sluice_raft::Session;
 use sluice_api_types::admin::{
     ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListCursor, ListedConsumer, LiveSession,
     SessionOrder,
 };
+use sluice_cluster::operations::PeerCall;
+use sluice_cluster::sessions::{DeleteReason, Error};
+use sluice_monitor::SessionDetail;
+use sluice_raft::Session;
 
 use super::scope::{Scope, serve_scoped};
 use super::session_name::{SessionName, find_named};

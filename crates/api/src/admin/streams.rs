@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use sluice_cluster::operations::PeerCall;
 use sluice_api_types::admin::{ListedStream, StreamList, StreamListQuery};
+use sluice_cluster::operations::PeerCall;
 
 use super::{Query, ask_all};
 use crate::prelude::*;

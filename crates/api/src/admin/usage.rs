@@ -1,9 +1,9 @@
 //! Lists the principals and the topics that cause the most load.
 
 use sluice_access::usage::{Counts, RecentUsage};
+use sluice_api_types::admin::{PrincipalUsage, TopicUsage, UsageList, UsageListQuery};
 use sluice_cluster::operations::PeerCall;
 use sluice_types::PrincipalName;
-use sluice_api_types::admin::{PrincipalUsage, TopicUsage, UsageList, UsageListQuery};
 
 use super::{Query, ask_all};
 use crate::prelude::*;

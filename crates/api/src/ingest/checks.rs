@@ -5,8 +5,8 @@ use actix_web::http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use serde::Deserialize;
-use sluice_access_rules::SignatureScheme;
 use sluice_access::webhook::signature_headers;
+use sluice_access_rules::SignatureScheme;
 
 use crate::prelude::*;
 

@@ -3,8 +3,8 @@
 use actix_web::http::header::{CONTENT_TYPE, HeaderMap, HeaderName};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-use sluice_access_rules::Signing;
 use sluice_access::webhook::signature_headers;
+use sluice_access_rules::Signing;
 use sluice_kafka::Compression;
 use sluice_types::{JsonPointer, RecordHeaders};
 use utoipa::IntoParams;

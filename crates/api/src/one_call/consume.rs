@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use sluice_access_rules::Caller;
 use sluice_actors::{PollRequest, ResumeFrom, SharedPoll};
+use sluice_api_types::sessions::Gap;
 use sluice_cluster::operations::MAX_JOIN_TIME;
 use sluice_cluster::sessions::Error;
 use sluice_formats::MessageFormat;
 use sluice_runtime::Deadline;
 use sluice_types::SessionSpec;
-use sluice_api_types::sessions::Gap;
 use tokio::time::Instant;
 use tracing::Span;
 

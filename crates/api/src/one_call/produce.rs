@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess};
 use serde_json::Map;
 use serde_json::value::RawValue;
+use sluice_api_types::queues::Delay;
 use sluice_cluster::ClusterClock;
 use sluice_http::error::all_records_failed;
 use sluice_http::input::body::parse_body;
@@ -13,7 +14,6 @@ use sluice_http::input::json::{
 use sluice_http::openapi::{field_among, fields_absent};
 use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
-use sluice_api_types::queues::Delay;
 
 use crate::prelude::*;
 use crate::produce::body::apply_tombstone;

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess};
 use serde_json::Map;
 use serde_json::value::RawValue;
+use sluice_api_types::queues::Delay;
 use sluice_cluster::ClusterClock;
 use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
@@ -22,7 +23,6 @@ use sluice_http::input::json::{
 };
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
-use sluice_api_types::queues::Delay;
 
 use super::new_schema;
 use crate::prelude::*;

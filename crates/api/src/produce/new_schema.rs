@@ -1,10 +1,10 @@
 //! Registers the schemas that a produce request brings.
 
 use serde_json::value::RawValue;
+use sluice_api_types::produce::NewSchema;
 use sluice_formats::{RegistrationError, SchemaDefinition, SchemaRef, needs_schema};
 use sluice_http::input::json::error_reason;
 use sluice_kafka::{Error, ProduceRequest};
-use sluice_api_types::produce::NewSchema;
 
 use crate::prelude::*;
 

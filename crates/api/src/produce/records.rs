@@ -6,6 +6,10 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use sluice_access_rules::Caller;
+use sluice_api_types::produce::{
+    ApiAsyncRequestId, ApiProduceRequest, ProduceAccepted, ProduceQuery, ProduceResponse,
+    ProduceStatus, ProducedRecord,
+};
 use sluice_cluster::LocalId;
 use sluice_http::error::{all_records_failed, produced_record, shutting_down};
 use sluice_http::input::body::parse_body;
@@ -13,10 +17,6 @@ use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;
 use sluice_services::request_log::{MAX_PENDING_TIME, PendingRequest};
 use sluice_types::Limit;
-use sluice_api_types::produce::{
-    ApiAsyncRequestId, ApiProduceRequest, ProduceAccepted, ProduceQuery, ProduceResponse,
-    ProduceStatus, ProducedRecord,
-};
 use tracing::Instrument;
 use uuid::Uuid;
 

@@ -2,12 +2,12 @@
 
 use std::num::NonZeroUsize;
 
+use sluice_api_types::produce::{ApiAsyncRequestId, ProduceOutcome, ProduceStatus};
 use sluice_cluster::LocalId;
 use sluice_cluster::sessions::{Error, NodeProcess};
 use sluice_http::error::{all_records_failed, produced_record};
 use sluice_kafka::RecordError;
 use sluice_services::request_log::{MAX_PENDING_TIME, RETENTION, RequestStatus};
-use sluice_api_types::produce::{ApiAsyncRequestId, ProduceOutcome, ProduceStatus};
 
 use super::records::with_failed_records;
 use crate::prelude::*;

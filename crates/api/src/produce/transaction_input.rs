@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use sluice_access::usage::RecordCounts;
+use sluice_api_types::transactions::TransactionQuery;
 use sluice_cluster::operations::AttachedRecords;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transactions};
 use sluice_kafka::{Compression, ProduceRequest};
-use sluice_api_types::transactions::TransactionQuery;
 
 use super::body::{BodyShape, ParsedBody, parse_as};
 use super::schema_choice::{choose_schema, require_schema_format};

@@ -1,15 +1,15 @@
 //! Writes records in transactions: to several topics, as a writer, or together with a commit.
 
 use sluice_actors::{ResumeFrom, SessionError, WriteAndCommit};
+use sluice_api_types::transactions::{
+    ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
+    TransactionResponse, WriterFields, WriterResponse,
+};
 use sluice_cluster::sessions::SessionLeft;
 use sluice_http::error::produced_record;
 use sluice_http::openapi::fields_absent;
 use sluice_http::routing::NodePart;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
-use sluice_api_types::transactions::{
-    ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
-    TransactionResponse, WriterFields, WriterResponse,
-};
 
 use super::body::BodyShape;
 use super::transaction_input::{TransactionRecords, transactions};

@@ -1,10 +1,10 @@
 //! Cancels messages that no worker has.
 
+use sluice_api_types::admin::EventKind;
+use sluice_api_types::queues::{CancelRequest, CancelResult};
 use sluice_cluster::operations::{Cancel, CancelSelected};
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
-use sluice_api_types::admin::EventKind;
-use sluice_api_types::queues::{CancelRequest, CancelResult};
 
 use super::selector::{check_scope, check_selector, cursor, for_audit, for_event, take_selector};
 use super::{MANAGE_ERRORS, RequestedQueue};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_cluster::operations::Start;
-use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
-use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 use sluice_api_types::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
+use sluice_cluster::operations::Start;
+use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
+use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 
 use super::description::{describe_queue, queue_description};
 use super::push::{self, ApiPush, push_description};

@@ -1,13 +1,13 @@
 //! Lists and counts the dead letters of a queue, and redrives or discards them.
 
-use sluice_cluster::operations::{CountDeadLetters, ListDeadLetters, TakeDeadLetters};
-use sluice_cluster::queues::QueueAccess;
-use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     ListedDeadLetter, RedriveResult,
 };
+use sluice_cluster::operations::{CountDeadLetters, ListDeadLetters, TakeDeadLetters};
+use sluice_cluster::queues::QueueAccess;
+use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
 
 use super::selector::{
     check_scope, check_selector, cursor, for_audit, for_event, key_base64, page_request,

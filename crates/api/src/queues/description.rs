@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use sluice_cluster::queues::{KnownQueue, QueueAccess};
-use sluice_queues::QueueStatus;
-use sluice_types::{DeliveryRate, QueueSpec};
 use sluice_api_types::queues::{
     ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, PushDescription, QueueDescription,
     QueueFigures, QueueSetup,
 };
+use sluice_cluster::queues::{KnownQueue, QueueAccess};
+use sluice_queues::QueueStatus;
+use sluice_types::{DeliveryRate, QueueSpec};
 
 use super::RequestedQueue;
 use super::push::{ask_pushers, push_description};

@@ -4,12 +4,12 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_cluster::operations::{self as commands, Actions};
-use sluice_queues::{Action, Receipt};
 use sluice_api_types::queues::{
     Delay, Delays, ExtendRequest, MAX_RECEIPTS, Reason, Reasons, ReceiptResultsResponse,
     ReceiptsRequest, RejectRequest, ReleaseRequest,
 };
+use sluice_cluster::operations::{self as commands, Actions};
+use sluice_queues::{Action, Receipt};
 
 use super::RequestedQueue;
 use crate::prelude::*;

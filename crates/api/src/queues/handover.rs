@@ -1,7 +1,7 @@
 //! Hands the Kafka group of a queue over to consumers.
 
-use sluice_queues::HandoverState;
 use sluice_api_types::queues::HandoverResult;
+use sluice_queues::HandoverState;
 
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;

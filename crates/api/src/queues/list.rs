@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use sluice_api_types::admin::QueueRate;
+use sluice_api_types::queues::{InspectedQueue, InspectedQueues};
 use sluice_cluster::queues::{QueueStatuses, StatusQuery};
 use sluice_monitor::QueueRatesQuery;
 use sluice_push::{PushQuery, PushStatuses};
-use sluice_api_types::admin::QueueRate;
-use sluice_api_types::queues::{InspectedQueue, InspectedQueues};
 use tokio::time::Instant;
 
 use super::description::{may_read, queue_description};

@@ -1,14 +1,14 @@
 //! Looks up messages, and lets an operator act on one of them.
 
 use serde_json::value::RawValue;
-use sluice_cluster::operations::{FindMessages, Intervene};
-use sluice_formats::{HeadersFormat, MessageFormat};
-use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{
     ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
     RejectAtRequest,
 };
+use sluice_cluster::operations::{FindMessages, Intervene};
+use sluice_formats::{HeadersFormat, MessageFormat};
+use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use tokio::time::timeout_at;
 
 use super::selector::{check_selector, job_position, key_base64, page_request, take_selector};

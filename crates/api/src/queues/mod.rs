@@ -46,11 +46,11 @@ mod workers;
 
 use std::collections::BTreeSet;
 
+use sluice_api_types::admin::EventKind;
 use sluice_cluster::ClockQuery;
 use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_types::QueueSpec;
-use sluice_api_types::admin::EventKind;
 use tracing::Span;
 
 use crate::prelude::*;

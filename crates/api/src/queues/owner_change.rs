@@ -1,7 +1,7 @@
 //! Moves a queue to another node.
 
-use sluice_cluster::queues::MoveError;
 use sluice_api_types::queues::MoveQueueRequest;
+use sluice_cluster::queues::MoveError;
 
 use super::queue_in_path;
 use crate::prelude::*;

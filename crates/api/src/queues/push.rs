@@ -1,14 +1,14 @@
 //! Configures and describes the push of a queue.
 
+use sluice_api_types::queues::{
+    PushConfiguration, PushDescription, PushFailure, PushLimit, PushState, PushUrl,
+};
 use sluice_cluster::operations::Peers;
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
 use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
 use sluice_types::{PushSpec, QueueSpec};
-use sluice_api_types::queues::{
-    PushConfiguration, PushDescription, PushFailure, PushLimit, PushState, PushUrl,
-};
 use tokio::time::Instant;
 
 use crate::prelude::*;

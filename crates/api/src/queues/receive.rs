@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
+use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use sluice_cluster::operations::TargetGone;
-use sluice_cluster::sessions;
 use sluice_cluster::queues::{
     self, KnownQueue, QueueAccess, QueueResponse, QueueTemplate, Receive, configure_rights,
 };
+use sluice_cluster::sessions;
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse, WaitingShare};
 use sluice_types::{Limit, RecordRef};
-use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use tokio::time::timeout_at;
 use tracing::Span;
 

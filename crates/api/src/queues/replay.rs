@@ -2,10 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use sluice_api_types::admin::EventKind;
+use sluice_api_types::queues::{
+    RecordPosition, Replay, ReplayList, ReplayRequest, ReplayedPartition,
+};
 use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
 use sluice_queues::{ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
-use sluice_api_types::admin::EventKind;
-use sluice_api_types::queues::{RecordPosition, Replay, ReplayList, ReplayRequest, ReplayedPartition};
 
 use super::selector::{check_scope, check_selector, cursor, for_audit, take_selector};
 use super::{

@@ -1,8 +1,8 @@
 //! Retries the failed messages of a queue without waiting for their backoff.
 
-use sluice_cluster::operations::RetryNow;
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::RetryResult;
+use sluice_cluster::operations::RetryNow;
 
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;

@@ -2,10 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use sluice_api_types::queues::{
+    After, BinaryKey, Key, RecordPosition, RecordTime, integer, parse_time,
+};
 use sluice_queues::{
     JobPosition, PageRequest, Position, SearchCursor, SelectedKey, Selector, ShownKey,
 };
-use sluice_api_types::queues::{After, BinaryKey, Key, RecordPosition, RecordTime, integer, parse_time};
 
 use crate::prelude::*;
 

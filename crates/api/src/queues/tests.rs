@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use sluice_api_types::queues::{ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
 use sluice_cluster::operations::Actions;
 use sluice_cluster::queues::{QueueTemplate, Receive};
 use sluice_formats::{HeadersFormat, MessageFormat};
@@ -12,7 +13,6 @@ use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
 use sluice_queues::{Action, Receipt};
 use sluice_types::{Format, QueueName, QueueSpec};
-use sluice_api_types::queues::{ExtendRequest, ReceiptsRequest, RejectRequest, ReleaseRequest};
 
 use super::finish::{self, FinishBody};
 use super::receive::{self, ReceiveParameters};

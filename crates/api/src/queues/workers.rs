@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use sluice_cluster::operations::PeerCall;
 use sluice_api_types::queues::{Worker, WorkerId, WorkerList};
+use sluice_cluster::operations::PeerCall;
 
 use super::AnyQueue;
 use crate::admin::ask_all;

@@ -1,9 +1,9 @@
 //! Commits the offsets of a session.
 
 use sluice_actors::{Commit, SessionError};
-use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_api_types::by_partition::ByPartition;
 use sluice_api_types::sessions::{CommitRequest, CommitResponse};
+use sluice_http::openapi::{fields_absent, fields_present};
 
 use super::{SESSION_ERRORS, ToSession};
 use crate::prelude::*;

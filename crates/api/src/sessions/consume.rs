@@ -3,11 +3,11 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use sluice_api_types::sessions::{ConsumeRequest, ConsumeResponse};
 use sluice_cluster::operations::Addressed;
 use sluice_cluster::sessions::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
-use sluice_api_types::sessions::{ConsumeRequest, ConsumeResponse};
 
 use super::response_writer::RecordsWriter;
 use super::{Poll, SESSION_ERRORS, ToSession};

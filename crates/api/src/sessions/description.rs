@@ -1,12 +1,12 @@
 //! Describes and deletes a session.
 
 use sluice_actors::SnapshotState;
-use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
-use sluice_monitor::RecentSession;
-use sluice_types::AdminRight;
 use sluice_api_types::sessions::{
     ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
 };
+use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
+use sluice_monitor::RecentSession;
+use sluice_types::AdminRight;
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};

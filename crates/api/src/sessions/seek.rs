@@ -1,9 +1,11 @@
 //! Moves a session to other offsets, and returns its positions.
 
 use sluice_actors::Seek;
+use sluice_api_types::sessions::{
+    ApiSeekTarget, LogEnd, PositionResponse, SeekRequest, SeekResponse,
+};
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_kafka::SeekTarget;
-use sluice_api_types::sessions::{ApiSeekTarget, LogEnd, PositionResponse, SeekRequest, SeekResponse};
 
 use super::{READ_ERRORS, SESSION_ERRORS, ToSession};
 use crate::prelude::*;

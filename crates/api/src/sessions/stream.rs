@@ -9,10 +9,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::{Stream, stream};
+use sluice_api_types::sessions::StreamQuery;
 use sluice_cluster::operations::Addressed;
 use sluice_kafka::Cursor;
 use sluice_types::CreationStamp;
-use sluice_api_types::sessions::StreamQuery;
 use tokio::time::{Instant, sleep_until};
 
 use super::consume::{self, Consume, poll_session};

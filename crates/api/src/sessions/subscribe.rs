@@ -2,12 +2,12 @@
 
 use sluice_access_rules::{Caller, subscribe_rights};
 use sluice_actors::ResumeFrom;
-use sluice_cluster::sessions::compile_pattern;
-use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, OffsetReset, SessionOptions, SessionSpec, TopicSelector};
 use sluice_api_types::sessions::{
     ChosenId, CursorText, SubscribeRequest, SubscribeResponse, TopicPattern,
 };
+use sluice_cluster::sessions::compile_pattern;
+use sluice_kafka::Cursor;
+use sluice_types::{AssignmentStrategy, OffsetReset, SessionOptions, SessionSpec, TopicSelector};
 use tracing::Span;
 
 use super::NewSession;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use sluice_actors::ResumeFrom;
+use sluice_api_types::sessions::{SubscriptionRequest, SubscriptionResponse};
 use sluice_runtime::Deadline;
 use sluice_types::TopicSelector;
-use sluice_api_types::sessions::{SubscriptionRequest, SubscriptionResponse};
 
 use super::subscribe::require_topics;
 use super::{SESSION_ERRORS, ToSession};

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use sluice_actors::{Commit, Seek};
+use sluice_api_types::sessions::AssignRequest;
 use sluice_formats::HeadersFormat;
 use sluice_http::error::{Code, Problem};
 use sluice_http::input::test_inputs::{
@@ -11,7 +12,6 @@ use sluice_http::input::test_inputs::{
 use sluice_http::input::{FieldErrors, Fields, json};
 use sluice_kafka::SeekTarget;
 use sluice_types::{AssignmentStrategy, Format, OffsetReset, Partitions, Timestamp};
-use sluice_api_types::sessions::AssignRequest;
 
 use super::subscribe::Subscription;
 use super::{API, commit, consume, seek, subscribe};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use sluice_api_types::streams::{MAX_CURSOR_BYTES, TopicStreamQuery};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::input::parse_path_topic;
 use sluice_streams::{Cursor, Selection, Start, StreamSpec};
-use sluice_api_types::streams::{MAX_CURSOR_BYTES, TopicStreamQuery};
 
 use crate::prelude::*;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use sluice_streams::{EventWriter, Notice};
 use sluice_api_types::streams::TopicStreamQuery;
+use sluice_streams::{EventWriter, Notice};
 
 use super::query::StreamRequest;
 use crate::prelude::*;

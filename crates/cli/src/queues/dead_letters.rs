@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 use serde_json::json;
-use sluice_types::QueueName;
 use sluice_api_types::fields::Integer;
 use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     RedriveResult,
 };
+use sluice_types::QueueName;
 
 use super::Queue;
 use super::selector::{

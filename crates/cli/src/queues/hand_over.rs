@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sluice_types::{Offsets, QueueName, counted};
 use sluice_api_types::fields::NoFields;
 use sluice_api_types::queues::{AwaitedMessage, HandoverResult, MessageState};
+use sluice_types::{Offsets, QueueName, counted};
 use tokio::time::Instant;
 
 use super::Queue;

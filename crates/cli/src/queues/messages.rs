@@ -2,12 +2,12 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
-use sluice_types::QueueName;
 use sluice_api_types::fields::Text;
 use sluice_api_types::queues::{
     ActionResult, CancelRequest, CancelResult, FoundMessage, MessagePage, MessagePosition,
     MessageState, MessagesQuery, RecordPosition, RecordTime, RejectAtRequest,
 };
+use sluice_types::QueueName;
 
 use super::Queue;
 use super::selector::{

@@ -12,9 +12,9 @@ mod show;
 use reqwest::{Method, RequestBuilder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sluice_types::{NodeName, QueueName};
 use sluice_api_types::fields::{NoFields, Text};
 use sluice_api_types::queues::{MoveQueueRequest, QueueDescription, RetryResult};
+use sluice_types::{NodeName, QueueName};
 
 use self::messages::MessageArgs;
 use super::admin_port::{AdminPort, Client, Failure};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use reqwest::Method;
-use sluice_types::QueueName;
 use sluice_api_types::fields::NoFields;
 use sluice_api_types::queues::{Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
+use sluice_types::QueueName;
 use tokio::time::sleep;
 
 use super::Queue;

@@ -5,9 +5,9 @@ use std::num::NonZeroUsize;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use sluice_types::{Offset, QueueName};
 use sluice_api_types::fields::Limit;
 use sluice_api_types::queues::{After, BinaryKey, FromTime, RecordPosition, UntilTime};
+use sluice_types::{Offset, QueueName};
 
 use super::Queue;
 use crate::admin_port::Failure;

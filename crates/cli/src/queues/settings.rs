@@ -3,16 +3,16 @@
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reqwest::Method;
 use serde_json::Value;
-use sluice_types::{
-    GroupId, MaxDeliveries, QueueName, QueueOrder, QueueStart, StartPoint, TopicName,
-    TopicPartition,
-};
 use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{ApiTopicName, Integer, LogTime, Text, Topics};
 use sluice_api_types::problem::Code;
 use sluice_api_types::queues::{
     ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart, MaxInFlight, QueueConfiguration, Rate,
     RecordPosition,
+};
+use sluice_types::{
+    GroupId, MaxDeliveries, QueueName, QueueOrder, QueueStart, StartPoint, TopicName,
+    TopicPartition,
 };
 
 use super::Queue;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use humantime::format_duration;
 use reqwest::StatusCode;
 use serde::Serialize;
-use sluice_types::{QueueStart, StartPoint};
 use sluice_api_types::admin::{Alert, AlertKind, AlertQuery};
 use sluice_api_types::fields::{NoFields, Text};
 use sluice_api_types::queues::{
     BlockedKey, InspectedQueue, InspectedQueues, QueueDescription, QueueSetup, StuckMessage,
     Worker, WorkerList,
 };
+use sluice_types::{QueueStart, StartPoint};
 
 use super::Queue;
 use crate::admin_port::{Client, Failure};

@@ -1,9 +1,9 @@
 //! Describes a cluster in text: whether it is healthy, and tables of its alerts and its nodes.
 
-use sluice_types::PrincipalName;
 use sluice_api_types::admin::{
     Alert, AlertList, ClusterNode, ClusterNodeState, ClusterResponse, UsageList,
 };
+use sluice_types::PrincipalName;
 
 use super::Readiness;
 use crate::table::{Table, plain};

@@ -17,8 +17,8 @@ use sluice_types::{GroupId, NodeName, TopicName};
 use tokio::time::Instant;
 
 use super::{Applied, Effect, RequestTimes, TargetGone, TimeLimit};
-use crate::sessions::{self, RoutedRequest, SessionLeft};
 use crate::queues;
+use crate::sessions::{self, RoutedRequest, SessionLeft};
 
 /// Who calls an operation, and how long it can take.
 #[derive(Clone, Debug)]

@@ -38,8 +38,8 @@ pub use routing::{Applied, Effect, TargetGone, route};
 pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
 
-use crate::sessions::Ownership;
 use crate::queues::ClusterQueues;
+use crate::sessions::Ownership;
 
 /// The operations of the cluster, for a handler or a task.
 pub struct Operations<'a, P> {

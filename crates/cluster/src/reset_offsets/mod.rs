@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::needed_rights;
+use sluice_api_types::admin::ResetResult;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_kafka::{Error, Kafka, LostCommits};
@@ -25,7 +26,6 @@ use sluice_raft::{Node, RegistryHandle, Session};
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
-use sluice_api_types::admin::ResetResult;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::holders::Holders;

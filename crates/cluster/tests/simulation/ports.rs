@@ -20,8 +20,8 @@ use sluice_cluster::operations::{
     Addressed, Attempt, Call, CallError, Effect, Here, Located, OwnerCall, PeerError, PeerResponse,
     Peers, Recipient,
 };
-use sluice_cluster::sessions::Owner;
 use sluice_cluster::queues::StorageFactory;
+use sluice_cluster::sessions::Owner;
 use sluice_cluster::{ControlThread, NodeHealth};
 use sluice_config::{Config, Flags};
 use sluice_http::connection::usage::ConnectionUse;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access_rules::{Grant, RequiredRights, Rules};
 use sluice_access::AccessControl;
+use sluice_access_rules::{Grant, RequiredRights, Rules};
 use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
-use sluice_access_rules::{Caller, RequiredRights};
 use sluice_access::usage::RecordCounts;
+use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, TopicTail};
 use sluice_runtime::{Deadline, Reservation};

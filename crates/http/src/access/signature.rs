@@ -7,8 +7,8 @@
 
 use actix_http::{Payload, Request};
 use futures::{StreamExt, future, stream};
-use sluice_access_rules::Caller;
 use sluice_access::webhook::SignedRequest;
+use sluice_access_rules::Caller;
 use sluice_runtime::work;
 use sluice_types::{Limit, PrincipalName};
 use tokio::time::{Instant, timeout_at};

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use serde_json::{Map, Value, json};
+use sluice_access::{NotIdentified, RateLimited};
 use sluice_access_rules::AccessDenied;
 use sluice_actors::SessionError;
-use sluice_access::{NotIdentified, RateLimited};
+use sluice_api_types::errors::FieldError;
 use sluice_cluster::{NodeAdminError, queues, sessions};
 use sluice_raft::agent::NodeChangeError;
 use sluice_types::{Limit, Partitions, Right};
-use sluice_api_types::errors::FieldError;
 
 use super::Code;
 

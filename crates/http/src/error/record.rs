@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use sluice_api_types::produce::{ApiRecordError, ProducedRecord};
 use sluice_formats::MissingSchema;
 use sluice_kafka::{RecordError, RecordOutcome};
 use sluice_types::{Limit, TopicName};
-use sluice_api_types::produce::{ApiRecordError, ProducedRecord};
 
 use super::problem::to_sentence;
 use super::{Code, Problem};

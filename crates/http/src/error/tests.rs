@@ -5,9 +5,9 @@ use std::fmt::Write;
 
 use expect_test::expect_file;
 use serde_json::json;
+use sluice_api_types::problem::{Entry, SECTIONS};
 use sluice_kafka::{Error, RecordError};
 use sluice_types::{Limit, Partitions};
-use sluice_api_types::problem::{Entry, SECTIONS};
 
 use super::*;
 

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{FutureExt, StreamExt};
-use sluice_access_rules::Caller;
 use sluice_access::audit::{Counts, Operation};
 use sluice_access::usage::RecordCounts;
-use sluice_runtime::{Count, Reservation};
+use sluice_access_rules::Caller;
 use sluice_api_types::admin::ListedStream;
+use sluice_runtime::{Count, Reservation};
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use sluice_types::TopicName;
 use sluice_api_types::admin::ListedStream;
+use sluice_types::TopicName;
 
 use crate::request::context::RequestContext;
 

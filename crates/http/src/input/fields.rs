@@ -24,9 +24,9 @@ use std::rc::Rc;
 
 use deserr::Deserr;
 use serde_json::{Map, Value, json};
-use sluice_types::Filter;
 use sluice_api_types::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
 use sluice_api_types::filter::{FILTER_NAMES, add_parameter, check_size};
+use sluice_types::Filter;
 use utoipa::ToSchema;
 
 use crate::error::{FieldError, Problem};

@@ -1,9 +1,9 @@
 //! Tests that a query and JSON give the same filters.
 
 use serde_json::json;
-use sluice_types::Filter;
 use sluice_api_types::fields::NoFields;
 use sluice_api_types::filter::{ApiFilter, MAX_TEXTS};
+use sluice_types::Filter;
 
 use super::{FieldErrors, Fields};
 

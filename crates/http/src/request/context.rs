@@ -13,12 +13,12 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use serde_json::Value;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
+use sluice_api_types::fields::NoFields;
 use sluice_cluster::operations::{AttachedRecords, Call, CallError, RequestTimes, TimeLimit};
 use sluice_cluster::sessions::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::Reservation;
 use sluice_types::{ConsumerId, ConsumerName, Limit, TopicName};
-use sluice_api_types::fields::NoFields;
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 

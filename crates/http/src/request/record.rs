@@ -9,12 +9,12 @@ use std::rc::Rc;
 use actix_http::{HttpMessage, Request};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderValue;
-use sluice_access_rules::{Caller, Decisions, RequiredRights};
 use sluice_access::DecisionMetrics;
 use sluice_access::audit::{
     AuditedAction, AuditedOutcome, AuditedRequest, Counts, Operation, RequestedTopics,
 };
 use sluice_access::usage::{RecordCounts, Refusal};
+use sluice_access_rules::{Caller, Decisions, RequiredRights};
 use sluice_config::HttpSettings;
 use sluice_runtime::telemetry::RecentLines;
 use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};

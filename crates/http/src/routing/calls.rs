@@ -3,8 +3,8 @@
 use sluice_cluster::operations::{
     Applied, CallError, CodedError, Operations, PeerCall, RequestStep, ask_living_nodes,
 };
-use sluice_cluster::sessions;
 use sluice_cluster::reset_offsets::{OffsetResetter, ResetError};
+use sluice_cluster::sessions;
 use sluice_raft::{Node, Session};
 use sluice_types::{GroupId, NodeName};
 

@@ -3,8 +3,8 @@
 
 use sluice_access_rules::Caller;
 use sluice_cluster::operations::{Addressed, Call, CallError, NodeOf, OwnerCall, Recipient, route};
-use sluice_cluster::sessions::{self, Ownership, ServedBy};
 use sluice_cluster::queues::ClusterQueues;
+use sluice_cluster::sessions::{self, Ownership, ServedBy};
 use sluice_services::Services;
 use sluice_types::ConsumerId;
 

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access_rules::Caller;
-use sluice_cluster::sessions::Error;
 use sluice_cluster::queues::QueueAccess;
+use sluice_cluster::sessions::Error;
 use sluice_kafka::admin::MemberDescription;
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};

@@ -6,10 +6,10 @@ mod agent;
 mod failures;
 mod following;
 mod forwarding;
-mod sessions;
 mod queue_owners;
 mod restarts;
 mod scaling;
+mod sessions;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -174,7 +174,7 @@ impl TestClusterBuilder {
 }
 
 /// The log levels of the nodes: detailed enough to explain a failed test.
-const LOG_FILTER: &str = "info,sluice_node=debug,sluice_api=debug,sluice_http=debug,sluice_transport=debug,sluice_cluster=debug,sluice_raft=debug,openraft=off";
+const LOG_FILTER: &str = "info,sluice_node=debug,sluice_api=debug,sluice_http=debug,sluice_calls=debug,sluice_transport=debug,sluice_cluster=debug,sluice_raft=debug,openraft=off";
 
 /// Returns the name of the node with this number, such as `sluice-0`.
 pub(crate) fn node_name(number: usize) -> String {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use sluice_api_types::access::ApiAccessMode;
 use sluice_api_types::health::{ComponentStatus, LivezResponse, ReadyzResponse};
+use sluice_calls::problem::{node_excluded, shutting_down};
 use sluice_cluster::{Absence, RaftMembership};
-use sluice_http::error::{node_excluded, shutting_down};
 
 use crate::prelude::*;
 

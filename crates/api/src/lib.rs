@@ -21,9 +21,9 @@
 //! ```
 //! Each handler gets its request from `http/`, which has everything that the parts share.
 //!
-//! An operation is declared once, with `operation!`: method, path, access, effect and errors. Below
+//! An operation is declared once, with `operation!`: method, path, access and errors. Below
 //! that stand the rights that it needs (`Input`), and its handler. If only one node can serve it, the
-//! handler makes an `OwnerCall`, which `PEER_ROUTES` lists. The structs of its request and its response
+//! handler makes an `OwnerCall`, which has the effect and which `PEER_ROUTES` lists. The structs of its request and its response
 //! also yield its part of the OpenAPI document. `sluice_api_types` says where they are, and
 //! `crates/http/src/input/fields.rs` how they are parsed.
 //!
@@ -63,7 +63,7 @@ use std::sync::Arc;
 use sluice_access::AccessMode;
 use sluice_http::api_definition::ApiDefinition;
 use sluice_http::openapi::{Document, create_document};
-use sluice_http::peer::{PeerRoute, PeerService};
+use sluice_http::peer_port::PeerService;
 use sluice_http::route::PortKind;
 use sluice_http::service::{PortHandler, PortService};
 use sluice_http::state::AppState;
@@ -96,6 +96,9 @@ static APIS: &[&ApiDefinition] = &[
 /// What the client port has in addition if there are access rules: the requests with which a team
 /// looks after its own consumers.
 static TEAM_APIS: &[&ApiDefinition] = &[&admin::TEAM_API, &queues::TEAM_API];
+
+/// A call or a query that the internal port serves.
+pub type PeerRoute = sluice_calls::peer::PeerRoute<AppState>;
 
 /// The calls and queries that other nodes can send.
 pub static PEER_ROUTES: &[&[PeerRoute]] = &[

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use sluice_access::audit::AuditedAction;
+use sluice_calls::problem::Code;
 use sluice_http::api_definition::ApiDefinition;
-use sluice_http::error::Code;
 use sluice_http::openapi::{INLINE, create_document};
 use sluice_http::route::{Effect, PortKind, Route, RouteAccess, WhenBusy};
 

@@ -13,7 +13,7 @@ use sluice_types::{Clock, NodeName, SystemClock, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use crate::NodeIdentity;
-use crate::operations::{PeerCall, Peers};
+use crate::peers::{PeerCall, Peers};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,8 +1,7 @@
 //! Decides what runs on which node, and keeps this node a member of its cluster. It knows no HTTP.
 //!
 //! ```text
-//!   operations/    polls and commands for queues as typed calls, which reach the right node
-//!   sessions/     sessions: places, finds, moves and ends them
+//!   sessions/      sessions: places, finds, moves and ends them
 //!   queues/        queues: creates, places, finds and deletes them
 //!   clock.rs       the time on which the nodes agree
 //!   membership.rs  starts the Raft member and the heartbeats
@@ -11,7 +10,7 @@
 //!   control_thread.rs  runs Raft and the heartbeats apart from all load
 //!   watchdog.rs    notices threads that are blocked
 //!   admin.rs       lists, drains and removes nodes
-//!   reset_offsets/ the reset of a group's offsets
+//!   peers.rs       queries to other nodes
 //!   kafka_check.rs which features work with this Kafka
 //!   transaction_recovery.rs  ends the open transactions of dead nodes
 //! ```
@@ -26,10 +25,10 @@ mod health;
 mod identity;
 pub mod kafka_check;
 mod local_id;
+mod located;
 mod membership;
-pub mod operations;
+pub mod peers;
 pub mod queues;
-pub mod reset_offsets;
 pub mod sessions;
 mod transaction_recovery;
 mod watchdog;
@@ -41,6 +40,7 @@ pub use fatal_error::FatalError;
 pub use health::NodeHealth;
 pub use identity::NodeIdentity;
 pub use local_id::LocalId;
+pub use located::Located;
 pub use membership::{Absence, ClusterMember, NodeInfo, RaftMembership, UNUSED_ADDRESS};
 pub use transaction_recovery::{TransactionRecovery, UsedIdNotice};
 pub use watchdog::Watchdog;

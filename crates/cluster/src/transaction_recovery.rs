@@ -23,7 +23,7 @@ use sluice_types::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::NodeIdentity;
-use crate::operations::{PeerCall, Peers};
+use crate::peers::{PeerCall, Peers};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time, Kafka has aborted the transaction itself.

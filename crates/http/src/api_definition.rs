@@ -4,10 +4,11 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use serde_json::Value;
 
-use crate::error::{Problem, http_status};
 use crate::reply::JSON;
+use crate::reply::http_status;
 use crate::route::{PortKind, Route};
 use crate::state::AppState;
+use sluice_calls::problem::Problem;
 
 /// Everything that the node needs to serve one API and to document it.
 pub struct ApiDefinition {

@@ -5,16 +5,15 @@
 //!            -> service.rs           request id, span, method, Accept, panics, metrics
 //!                 route/               finds the routes of a path
 //!                 access/              reads the credential
-//!            -> routing/             parse -> route -> run
+//!            -> routing/             parse -> admit -> run
 //!                 input/               parses values, and reports all errors in a request at once
-//!                 overload/            lets the request wait for its turn, or refuses it
-//!                 peer/                has the request served by another node
+//!                 `sluice-calls`       admits the request, and takes its call to the owner
 //!                 a handler in api/    serves it
 //!            -> reply/               compress.rs -> tracked_body.rs, which reports the delivery
 //!            or event_stream/        a response that stays open
 //! ```
-//! `request/` is the request as parsers and handlers see it, and `error/` turns all errors into
-//! responses.
+//! `request/` is the request as parsers and handlers see it. `peer_port.rs` passes the connections of
+//! other nodes to `sluice-calls`.
 //!
 //! `api_definition.rs` is what each API declares, and `route/` what each operation declares.
 //! `openapi/` creates the document from these, and from the types of their requests and responses.
@@ -24,13 +23,11 @@
 mod access;
 pub mod api_definition;
 pub mod connection;
-pub mod error;
 pub mod event_stream;
 pub mod input;
 pub mod metrics;
 pub mod openapi;
-pub mod overload;
-pub mod peer;
+pub mod peer_port;
 pub mod readiness;
 pub mod reply;
 pub mod request;

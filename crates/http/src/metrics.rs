@@ -9,7 +9,7 @@ use prometheus::{Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntG
 use prometheus_metric_storage::MetricStorage;
 use tokio::time::Instant;
 
-use crate::error::Code;
+use sluice_calls::problem::Code;
 
 /// The values of the label `method`. Clients may send any text as method, but the number of labels
 /// must stay limited.
@@ -186,7 +186,7 @@ impl Drop for InFlightRequest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Code;
+    use sluice_calls::problem::Code;
 
     fn internal_errors(registry: &Registry) -> Vec<(String, f64)> {
         let families = registry.gather();

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::error::{Code, Problem};
+use sluice_calls::problem::{Code, Problem};
 
 /// The last result of the node's readiness probes. They come every second, so only changes are
 /// logged.

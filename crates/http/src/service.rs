@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access::Allowed;
 use sluice_access_rules::Caller;
+use sluice_calls::peer::CallPermit;
 use sluice_cluster::Watchdog;
 use sluice_cluster::sessions::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
@@ -27,7 +28,6 @@ use crate::connection::usage::{ConnectionUse, RequestPermit};
 use crate::connection::{
     SendState, allows_keep_alive, has_outdated_certificate, set_last_response, take_connection_data,
 };
-use crate::error::{Code, Origin, Problem, invalid_field};
 use crate::event_stream::{Framing, StreamStart, accept_last_event_id_parameter};
 use crate::reply::content_negotiation::{ContentEncoding, accepts};
 use crate::reply::{Reply, alertmanager};
@@ -40,6 +40,7 @@ use crate::route::table::{PathRoutes, RouteTable, decoded_path, parameter};
 use crate::route::{Activity, Entrance, PortKind, ResponseType, Route, RouteAccess, WhenBusy};
 use crate::state::AppState;
 use crate::tls::ClientCertificate;
+use sluice_calls::problem::{Code, Problem, invalid_field};
 
 /// A function that serves the requests of a port. Each worker thread has its own.
 pub type PortHandler = Rc<dyn Fn(Request) -> LocalBoxFuture<'static, HttpResponse<BoxBody>>>;
@@ -236,7 +237,7 @@ impl PortService {
             StreamStart::new(http.headers())
         });
         let problem_reply = |problem: Problem| {
-            log_problem(&problem);
+            problem.log();
             let retry = start.and_then(|start| start.retry_reply(&problem));
             Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
         };
@@ -279,7 +280,7 @@ impl PortService {
             Allowed::Everything => permit,
             Allowed::OnlyFinishing(limited) => Err(limited.limit),
         };
-        request.gate.connection = received.connection.cloned();
+        request.connection = received.connection.cloned();
         request.details = record.details();
         let handled = (route.handler)(request).await;
         let reply = handled.map_err(|problem| match &allowed {
@@ -431,11 +432,11 @@ async fn catch_panic<T>(
     AssertUnwindSafe(work)
         .catch_unwind()
         .await
-        .unwrap_or_else(|panic| Err(problem_reply(panic_problem(&*panic), dialect)))
+        .unwrap_or_else(|panic| Err(problem_reply(Problem::of_panic(&*panic), dialect)))
 }
 
 fn problem_reply(problem: Problem, dialect: &Dialect) -> Box<Reply> {
-    log_problem(&problem);
+    problem.log();
     Box::new(Reply::problem(&problem, dialect))
 }
 
@@ -448,35 +449,6 @@ fn allowed_methods(routes: &[&'static Route]) -> String {
         }
     }
     methods.join(", ")
-}
-
-/// Logs an error. The level depends on where the cause is. Each error is logged only here.
-pub(crate) fn log_problem(problem: &Problem) {
-    if problem.is_logged {
-        return;
-    }
-    let info = problem.code.info();
-    let cause = problem.cause.as_deref().unwrap_or(&problem.detail);
-    match (problem.code, info.origin) {
-        (Code::Internal | Code::SessionFailed, _) => {
-            tracing::error!(code = info.code, cause, "request failed");
-        }
-        // The monitor logs which work is refused, instead of each request.
-        (Code::NodeBusy, _) => {}
-        (_, Origin::Node | Origin::Kafka | Origin::SchemaRegistry) => {
-            tracing::warn!(code = info.code, cause, "request not served");
-        }
-        (_, Origin::Client) => {
-            tracing::debug!(code = info.code, cause, "request refused");
-        }
-    }
-}
-
-pub(crate) fn panic_problem(panic: &(dyn std::any::Any + Send)) -> Problem {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    let message = text.as_deref().unwrap_or("without a message");
-    Problem::internal(format!("a handler panicked: {message}"))
 }
 
 #[cfg(test)]

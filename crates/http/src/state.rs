@@ -10,37 +10,27 @@ use crate::AdminToken;
 use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
-use crate::overload::Windows;
-use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, PeerResolver, credentials};
 use crate::readiness::ReadinessLog;
-use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
 use crate::shared_results::SharedResults;
+use sluice_calls::LocalNode;
+use sluice_calls::peer::PeerResolver;
 
-/// The [`Services`], to which it dereferences, with what the ports need in addition. A process has
+/// The [`LocalNode`], to which it dereferences, with what the ports need in addition. A process has
 /// one.
 pub struct AppState {
-    services: Services,
+    node: LocalNode,
 
     /// Which web pages can use each port.
     pub(crate) browser_rules: PortRules,
     pub admin_token: AdminToken,
-    /// The limit on the memory for request bodies, except those of produce requests.
-    pub(crate) request_memory: RequestMemory,
     pub(crate) recorder: RequestRecorder,
-    pub(crate) windows: Windows,
     pub http_metrics: HttpMetrics,
     /// The open streams of topics and of sessions.
     pub streams: OpenStreams,
     /// The last result of the readiness probes.
     pub readiness: ReadinessLog,
     pub shared_results: SharedResults,
-
-    /// The client for other nodes.
-    pub peers: PeerClient,
-    /// The server for the calls of other nodes.
-    pub peer_server: sluice_transport::Server,
-    pub(crate) open_calls: OpenCalls,
 }
 
 impl AppState {
@@ -60,35 +50,21 @@ impl AppState {
         Ok(Self {
             browser_rules: PortRules::new(config, is_dev),
             admin_token: AdminToken::random(),
-            request_memory: RequestMemory::new(&config.limits),
             recorder: RequestRecorder::new(&config.http, DecisionMetrics::register(metrics)?),
-            windows: Windows::default(),
             http_metrics: HttpMetrics::register(metrics)?,
             streams: OpenStreams::register(max_streams, metrics)?,
             readiness: ReadinessLog::default(),
             shared_results: SharedResults::default(),
-            peers: PeerClient::new(
-                &config.cluster,
-                connector,
-                resolver,
-                services.response_budget.clone(),
-                ForwardMetrics::register(metrics)?,
-            ),
-            peer_server: sluice_transport::Server::new(
-                credentials(&config.cluster),
-                config.limits.connections() as usize,
-            ),
-            open_calls: OpenCalls::default(),
-            services,
+            node: LocalNode::new(services, connector, resolver)?,
         })
     }
 }
 
 impl Deref for AppState {
-    type Target = Services;
+    type Target = LocalNode;
 
-    fn deref(&self) -> &Services {
-        &self.services
+    fn deref(&self) -> &LocalNode {
+        &self.node
     }
 }
 

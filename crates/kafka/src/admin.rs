@@ -112,6 +112,26 @@ fn require_topic(
 }
 
 impl Admin<'_> {
+    /// Returns all partitions of these topics. One request to Kafka covers them.
+    ///
+    /// # Errors
+    /// If a topic does not exist, or Kafka does not describe it.
+    pub async fn partitions_of<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+    ) -> Result<Partitions, Error> {
+        let mut topics = Vec::from_iter(topics.into_iter().cloned());
+        let describing = self
+            .kafka
+            .describe_topics(&topics, &self.identity, self.deadline);
+        let counts = describing.await?;
+        topics.retain(|topic| !counts.contains_key(topic));
+        if !topics.is_empty() {
+            return Err(Error::TopicNotFound(topics));
+        }
+        Ok(Partitions::all_of(&counts))
+    }
+
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         request: impl FnOnce(&KafkaCluster, Deadline) -> Result<T, Error> + Send + 'static,

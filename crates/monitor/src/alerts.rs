@@ -14,7 +14,7 @@ use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_actors::LeftOutTopics;
 use sluice_api_types::admin::{Alert, AlertKind, Cause, Diagnosis, Severity};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_raft::NodeState;
 use sluice_types::{
     GroupId, NodeName, PrincipalName, QueueName, SessionSpec, TopicName, TopicSelector, counted,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_api_types::admin::BacklogSample;
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_types::{GroupId, QueueName};
 
 use crate::{Monitor, millis};

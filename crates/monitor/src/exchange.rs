@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use sluice_api_types::admin::Event;
-use sluice_cluster::operations::{PeerCall, Peers};
+use sluice_cluster::peers::{PeerCall, Peers};
 use sluice_raft::{Node, NodeState};
 use sluice_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};

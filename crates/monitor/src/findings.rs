@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 use sluice_api_types::admin::{Alert, AlertKind, BacklogSample, Severity};
-use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
+use sluice_cluster::peers::{PeerCall, Peers, ask_living_nodes};
 use sluice_raft::Node;
 use sluice_types::QueueName;
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
 use sluice_actors::Sessions;
 use sluice_api_types::admin::{Alert, Event};
-use sluice_cluster::operations::Peers;
+use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::ClusterQueues;
 use sluice_cluster::sessions::SessionObserver;
 use sluice_cluster::{NodeHealth, NodeIdentity};

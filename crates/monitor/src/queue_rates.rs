@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use sluice_api_types::admin::QueueRate;
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_queues::QueueStatus;
 use sluice_types::QueueName;
 

@@ -9,7 +9,7 @@ use prometheus::{IntCounterVec, IntGaugeVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_api_types::admin::{Alert, AlertKind, EventKind, MessageDetail, Severity};
-use sluice_cluster::operations::Peers;
+use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::StatusQuery;
 use sluice_queues::{QueueStatus, StuckMessage};
 use sluice_types::{QueueName, QueueSpec, counted};

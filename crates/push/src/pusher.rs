@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
 use sluice_api_types::queues::{PushLimit, PushState};
-use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
+use sluice_cluster::peers::{Peers, ask_living_nodes};
+use sluice_cluster::queues::Finish;
 use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
 use sluice_queues::{Action, Backpressure, Message, Received, Traffic};

@@ -15,7 +15,7 @@ use reqwest::Client;
 use sluice_access::usage::Usage;
 use sluice_access_rules::Rules;
 use sluice_cluster::NodeIdentity;
-use sluice_cluster::operations::Peers;
+use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::ClusterQueues;
 use sluice_config::{Config, PushSettings};
 use sluice_formats::RecordEncoder;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sluice_api_types::queues::{PushLimit, PushState};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_types::{NodeName, Offset, QueueName, TopicPartition};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

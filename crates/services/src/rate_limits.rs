@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_access::{RateUsage, RequestLimits};
 use sluice_cluster::ClusterMember;
-use sluice_cluster::operations::{PeerCall, Peers, ask_living_nodes};
+use sluice_cluster::peers::{PeerCall, Peers, ask_living_nodes};
 use tokio::time::{Instant, sleep_until};
 
 /// The length of a round, which is also the time in which another node must respond.

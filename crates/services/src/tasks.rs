@@ -31,7 +31,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sluice_cluster::operations::Peers;
+use sluice_cluster::peers::Peers;
 use sluice_cluster::{ClusterClock, FatalError, RaftMembership};
 use sluice_runtime::Deadline;
 

@@ -275,6 +275,7 @@ mod tests {
     use std::future::pending;
 
     use futures::FutureExt;
+    use sluice_calls::peer::CallPermit;
     use sluice_http::connection::usage::RequestPermit;
 
     use super::*;

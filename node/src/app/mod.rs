@@ -16,11 +16,11 @@ use std::sync::Arc;
 use actix_web::dev::{Server, ServerHandle};
 use prometheus::Registry;
 use sluice_access::AccessControl;
+use sluice_calls::peer::RaftTransport;
 use sluice_cluster::{
     ClusterClock, ClusterMember, ControlThread, NodeHealth, NodeInfo, UNUSED_ADDRESS,
 };
 use sluice_config::{Config, LimitSettings};
-use sluice_http::peer::RaftTransport;
 use sluice_http::route::PortKind;
 use sluice_http::state::AppState;
 use sluice_http::tls::{PeerConnector, PortSecurity, TlsMetrics};
@@ -185,7 +185,8 @@ async fn open_member(
     let Some(data_dir) = &cluster.data_dir else {
         return Ok(ClusterMember::standalone(&node, &SystemClock));
     };
-    let transport = Arc::new(RaftTransport::new(cluster, connector));
+    let resolver = connector.resolver.clone();
+    let transport = Arc::new(RaftTransport::new(cluster, connector, resolver));
     // Heartbeats compare the clocks of the machines.
     let clock = Arc::new(SystemClock);
     Ok(ClusterMember::open(&config, data_dir, node, transport, health, clock).await?)

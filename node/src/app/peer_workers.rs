@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
 use futures::future::BoxFuture;
-use sluice_http::peer::{PeerConnection, PeerService};
+use sluice_http::peer_port::{PeerConnection, PeerService};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
@@ -37,7 +37,7 @@ impl PeerWorkers {
         })
     }
 
-    /// Has the next thread [serve](PeerService::serve) a connection, and waits until that has ended.
+    /// Has the next thread [serve](PeerConnection::serve) a connection, and waits until that has ended.
     /// Dropping the future closes the connection.
     pub(super) async fn serve(&self, connection: PeerConnection, stopping: BoxFuture<'static, ()>) {
         let index = self.assigned.fetch_add(1, Ordering::Relaxed) % self.threads.len();
@@ -83,7 +83,7 @@ impl Assignment {
             tracing::debug!(%error, "a socket stays registered with the accepting thread");
         }
         tokio::select! {
-            () = service.serve(connection, stopping) => {}
+            () = connection.serve(service, stopping) => {}
             () = open.closed() => {}
         }
     }

@@ -237,9 +237,9 @@ async fn request_drain(agent: &NodeAgent) -> Result<(), NodeChangeError> {
 
 #[cfg(test)]
 mod tests {
+    use sluice_calls::peer::{PeerResolver, RaftTransport};
     use sluice_cluster::{ClusterMember, NodeHealth, NodeInfo};
     use sluice_config::{Config, Env, Flags};
-    use sluice_http::peer::RaftTransport;
     use sluice_http::tls::PeerConnector;
     use sluice_raft::{Command, CommandOutcome, NodeState};
     use sluice_types::{Clock, SystemClock};
@@ -261,7 +261,11 @@ mod tests {
             address: "localhost:1".parse().unwrap(),
             capacity: 1,
         };
-        let transport = Arc::new(RaftTransport::new(cluster, PeerConnector::plain()));
+        let transport = Arc::new(RaftTransport::new(
+            cluster,
+            PeerConnector::plain(),
+            PeerResolver::default(),
+        ));
         let node_health = Arc::new(NodeHealth::register(&prometheus::Registry::new()).unwrap());
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let opened = ClusterMember::open(

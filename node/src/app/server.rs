@@ -18,7 +18,7 @@ use sluice_config::HttpSettings;
 use sluice_http::connection::expect_continue;
 use sluice_http::connection::usage::ConnectionUse;
 use sluice_http::connection::{Connection, limit_send_delay};
-use sluice_http::peer::PeerService;
+use sluice_http::peer_port::{PeerConnection, PeerService};
 use sluice_http::service::PortHandler;
 use sluice_http::tls::Acceptor;
 use socket2::{SockRef, TcpKeepalive};
@@ -164,12 +164,12 @@ pub(super) fn serve_peers(
                 return;
             };
             connection.usage = Some(usage);
-            let Some(connection) = service.accept(connection).await else {
+            let Some(connection) = PeerConnection::accept(&service.state, connection).await else {
                 return;
             };
             let stopping = async move { shutdown.notified().await };
             if connection.carries_raft() {
-                service.serve(connection, stopping).await;
+                connection.serve(service, stopping).await;
             } else {
                 workers.serve(connection, stopping.boxed()).await;
             }

@@ -32,7 +32,7 @@ impl LocalCluster {
                 .env("SLUICE_CLUSTER__SECRET", "only-the-nodes-know")
                 // Long enough for a request while the node stops, on a busy machine.
                 .env("SLUICE_DRAIN__LINGER", "5s")
-                .env("SLUICE_LOG", "info,sluice_node=debug,sluice_api=debug,sluice_http=debug,sluice_cluster=debug,openraft=off")
+                .env("SLUICE_LOG", "info,sluice_node=debug,sluice_api=debug,sluice_http=debug,sluice_calls=debug,sluice_cluster=debug,openraft=off")
                 .start()
                 .await
         };

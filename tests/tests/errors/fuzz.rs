@@ -7,7 +7,7 @@ use futures::future::join_all;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::json;
-use sluice_http::error::Code;
+use sluice_api_types::problem::Code;
 use sluice_tests::{ApiClient, TestKafka, TestNode, eventually, unique};
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Runtime;

@@ -78,7 +78,7 @@ async fn delete(
         let deleted = admin.delete_group(id.clone()).await;
         deleted.map_err(|error| match error {
             Error::GroupHasMembers => has_members(),
-            Error::KafkaTimeout => CallError::OutcomeUnknown.into(),
+            Error::KafkaTimeout => outcome_unknown(),
             error => error.into(),
         })?;
     }
@@ -112,7 +112,7 @@ async fn forget(state: &AppState, id: &GroupId) -> Result<(), Problem> {
         Ok(CommandOutcome::GroupForgotten) => Ok(()),
         Ok(_) => Err(has_members()),
         // Kafka may have deleted the offsets, so the error must not say that nothing has changed.
-        Err(_) => Err(CallError::OutcomeUnknown.into()),
+        Err(_) => Err(outcome_unknown()),
     }
 }
 

@@ -14,8 +14,7 @@ mod sessions;
 mod streams;
 mod usage;
 
-use sluice_cluster::operations::{OperatorSeek, PeerCall, ask_living_nodes};
-use sluice_cluster::reset_offsets::LostCommitsQuery;
+use sluice_cluster::peers::{PeerCall, ask_living_nodes};
 use sluice_monitor::{
     AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, QueueRateHistoryQuery,
     QueueRatesQuery,
@@ -69,8 +68,8 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 };
 
 pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
-    PeerRoute::call::<OperatorSeek>(WhenBusy::Acknowledge),
-    query_route!(LostCommitsQuery, |state, it| it.respond(&state.kafka)),
+    PeerRoute::call::<reset_offsets::OperatorSeek>(),
+    query_route!(reset_offsets::LostCommitsQuery, reset_offsets::lost_commits),
     query_route!(streams::StreamsQuery, streams::node_streams),
     query_route!(sessions::SessionsQuery, sessions::live_sessions),
     query_route!(sessions::SessionQuery, sessions::session_detail),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sluice_api_types::admin::{ClusterNode, ClusterNodeRole, ClusterNodeState, ClusterResponse};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_cluster::{NodeAdminError, UNUSED_ADDRESS};
 use sluice_raft::NodeState;
 use sluice_raft::agent::{NodeChangeError, NodeReport, Role};

@@ -8,7 +8,7 @@ use sluice_api_types::admin::{
     ConsumerList, ConsumerQuery, Event, InspectedConsumer, ListCursor, ListedConsumer, LiveSession,
     SessionOrder,
 };
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_cluster::sessions::{DeleteReason, Error};
 use sluice_monitor::SessionDetail;
 use sluice_raft::Session;
@@ -253,7 +253,7 @@ operation! {
     /// again. On the client port, it must be a session that `GET /api/consumers` lists for you.
     END: POST "/api/consumers/{id}/end" => serve_routed(end),
     access: AdminOrPrincipals(Write),
-    effect: Delete,
+    call: crate::sessions::Delete,
     audit: Delete,
     response_type: Other,
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],

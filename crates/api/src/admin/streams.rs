@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use sluice_api_types::admin::{ListedStream, StreamList, StreamListQuery};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 
 use super::{Query, ask_all};
 use crate::prelude::*;

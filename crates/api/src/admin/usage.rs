@@ -2,7 +2,7 @@
 
 use sluice_access::usage::{Counts, RecentUsage};
 use sluice_api_types::admin::{PrincipalUsage, TopicUsage, UsageList, UsageListQuery};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 use sluice_types::PrincipalName;
 
 use super::{Query, ask_all};

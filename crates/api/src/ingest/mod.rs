@@ -13,8 +13,8 @@ mod records;
 use std::mem::discriminant;
 use std::time::Duration;
 
+use sluice_calls::problem::{Applied, all_records_failed, record_problem};
 use sluice_formats::SchemaChoice;
-use sluice_http::error::{Applied, all_records_failed, record_problem};
 use sluice_kafka::{
     Compression, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,
 };

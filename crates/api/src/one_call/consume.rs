@@ -10,7 +10,7 @@ use std::time::Duration;
 use sluice_access_rules::Caller;
 use sluice_actors::{PollRequest, ResumeFrom, SharedPoll};
 use sluice_api_types::sessions::Gap;
-use sluice_cluster::operations::MAX_JOIN_TIME;
+use sluice_calls::MAX_JOIN_TIME;
 use sluice_cluster::sessions::Error;
 use sluice_formats::MessageFormat;
 use sluice_runtime::Deadline;
@@ -36,9 +36,8 @@ operation! {
     /// Messages are committed within a second after their delivery, and are lost if the client fails
     /// while it processes them. To lose none, receive them from a queue.
     CONSUME: POST "/consume" => serve_routed(consume),
-    effect: Poll,
+    call: ConsumeParameters,
     audit: Consume,
-    when_busy: Refuse(Poll),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
         PartitionUnavailable, TooManySessions, SessionLimitReached,
@@ -212,7 +211,7 @@ impl Recipient for SharedSession {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let ownership = &node.ownership;
         let mut is_id_taken = false;
         loop {
@@ -249,13 +248,11 @@ impl Recipient for SharedSession {
 
 impl OwnerCall for ConsumeParameters {
     const NAME: &'static str = "shared-session/consume";
+    const EFFECT: Effect = Effect::Poll;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Poll);
 
     type To = SharedSession;
     type Output = Payload;
-
-    fn effect(&self) -> Effect {
-        Effect::Poll
-    }
 
     fn time_limit(&self) -> TimeLimit {
         TimeLimit::Poll {
@@ -269,7 +266,7 @@ impl OwnerCall for ConsumeParameters {
         to: &mut SharedSession,
         node: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         if self.format.needs_schemas() && !node.kafka.has_schema_registry() {
             return Err(schema_registry_not_configured().into());
         }
@@ -289,7 +286,7 @@ impl OwnerCall for ConsumeParameters {
         }
     }
 
-    async fn run(&self, here: Here<'_, SharedSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, SharedSession>) -> Result<Self::Output, Problem> {
         let call = here.call;
         let session = here.target.handle();
         if !is_shared_session(&session.spec(), &here.to.spec) {
@@ -322,12 +319,12 @@ impl OwnerCall for ConsumeParameters {
         Ok(response.into())
     }
 
-    fn without_recipient(&self, error: Error, call: &Call<'_>) -> Result<Payload, CallError> {
-        let is_wait_over = call.routed.is_wait_over(&error, call.times.wait_end);
-        if is_wait_over || matches!(error, Error::ConsumerNotFound) {
+    fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {
+        let is_wait_over = call.is_wait_over(&problem, call.times.wait_end);
+        if is_wait_over || problem.code == Code::ConsumerNotFound {
             return Ok(empty_response(self)?);
         }
-        Err(error.into())
+        Err(problem)
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {

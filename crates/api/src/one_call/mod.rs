@@ -38,9 +38,7 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     ],
 };
 
-pub(crate) static PEER_ROUTES: &[PeerRoute] = &[PeerRoute::call::<consume::ConsumeParameters>(
-    WhenBusy::Refuse(Activity::Poll),
-)];
+pub(crate) static PEER_ROUTES: &[PeerRoute] = &[PeerRoute::call::<consume::ConsumeParameters>()];
 
 /// The part that operators also have on the admin port.
 pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {

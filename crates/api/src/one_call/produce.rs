@@ -5,8 +5,8 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess};
 use serde_json::Map;
 use serde_json::value::RawValue;
 use sluice_api_types::queues::Delay;
+use sluice_calls::problem::all_records_failed;
 use sluice_cluster::ClusterClock;
-use sluice_http::error::all_records_failed;
 use sluice_http::input::body::parse_body;
 use sluice_http::input::json::{
     AnyJson, JsonVisitor, SentHeaders, error_reason, parse_scalar, unreadable_body,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sluice_calls::problem::Problem;
 use sluice_formats::MessageFormat;
-use sluice_http::error::Problem;
 use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::error_fields;
 use sluice_types::Format;

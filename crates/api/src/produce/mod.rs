@@ -47,10 +47,10 @@ pub(crate) static TRANSACTIONS_API: ApiDefinition = ApiDefinition {
 };
 
 pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
-    PeerRoute::call::<status::GetStatus>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<transactions::Write>(WhenBusy::Refuse(Activity::Write)),
-    PeerRoute::call::<transactions::WriteAndCommitInput>(WhenBusy::Serve),
-    PeerRoute::call::<transactions::LastSequence>(WhenBusy::Refuse(Activity::Other)),
+    PeerRoute::call::<status::GetStatus>(),
+    PeerRoute::call::<transactions::Write>(),
+    PeerRoute::call::<transactions::WriteAndCommitInput>(),
+    PeerRoute::call::<transactions::LastSequence>(),
     query_route!(sluice_cluster::UsedIdNotice, |state, notice| {
         state.transaction_recovery.note_used_id(notice);
     }),

@@ -10,8 +10,8 @@ use sluice_api_types::produce::{
     ApiAsyncRequestId, ApiProduceRequest, ProduceAccepted, ProduceQuery, ProduceResponse,
     ProduceStatus, ProducedRecord,
 };
+use sluice_calls::problem::{all_records_failed, produced_record, shutting_down};
 use sluice_cluster::LocalId;
-use sluice_http::error::{all_records_failed, produced_record, shutting_down};
 use sluice_http::input::body::parse_body;
 use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;

@@ -3,9 +3,9 @@
 use std::num::NonZeroUsize;
 
 use sluice_api_types::produce::{ApiAsyncRequestId, ProduceOutcome, ProduceStatus};
+use sluice_calls::problem::{all_records_failed, produced_record};
 use sluice_cluster::LocalId;
-use sluice_cluster::sessions::{Error, NodeProcess};
-use sluice_http::error::{all_records_failed, produced_record};
+use sluice_cluster::sessions::NodeProcess;
 use sluice_kafka::RecordError;
 use sluice_services::request_log::{MAX_PENDING_TIME, RETENTION, RequestStatus};
 
@@ -20,6 +20,7 @@ operation! {
     /// node that accepted the request is lost or has restarted, `status` is `unknown`. If that node
     /// cannot be reached but may still be running, the response is 503 `owner_unavailable`.
     STATUS: GET "/api/produce/status/{requestId}" => serve_routed(status),
+    call: GetStatus,
     errors: &[&[RequestNotFound, NoQuorum, OwnerUnavailable, KafkaTimeout]],
     openapi: {
         operation_id = "produceStatus",
@@ -53,7 +54,7 @@ impl Recipient for AsyncRequest {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let finding = node
             .ownership
             .find_process(&self.0.node.name, call.deadline(), &call.routed);
@@ -72,15 +73,12 @@ pub(super) struct Status {
 
 impl OwnerCall for GetStatus {
     const NAME: &'static str = "produce/status";
+    const EFFECT: Effect = Effect::Read;
 
     type To = AsyncRequest;
     type Output = Status;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, AsyncRequest>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, AsyncRequest>) -> Result<Self::Output, Problem> {
         let id = &here.to.0;
         let node = here.node;
         let status = match here.target {
@@ -101,9 +99,9 @@ impl OwnerCall for GetStatus {
         })
     }
 
-    fn without_recipient(&self, error: Error, _: &Call<'_>) -> Result<Status, CallError> {
-        if error != Error::OwnerUnavailable {
-            return Err(error.into());
+    fn without_recipient(&self, problem: Problem, _: &Call<'_>) -> Result<Status, Problem> {
+        if problem.code != Code::OwnerUnavailable {
+            return Err(problem);
         }
         let detail = "The node that accepted this request cannot be reached; try again.";
         Err(Problem::new(Code::OwnerUnavailable, detail).into())

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use serde_json::json;
-use sluice_http::error::Problem;
+use sluice_calls::problem::Problem;
 use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::{
     any_json, assert_hundred_errors, assert_parsed_or_refused, error_fields, object_with,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sluice_access::usage::RecordCounts;
 use sluice_api_types::transactions::TransactionQuery;
-use sluice_cluster::operations::AttachedRecords;
+use sluice_calls::AttachedRecords;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transactions};

@@ -5,10 +5,10 @@ use sluice_api_types::transactions::{
     ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
     TransactionResponse, WriterFields, WriterResponse,
 };
+use sluice_calls::ServedCall;
+use sluice_calls::problem::produced_record;
 use sluice_cluster::sessions::SessionLeft;
-use sluice_http::error::produced_record;
 use sluice_http::openapi::fields_absent;
-use sluice_http::routing::NodePart;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
 
 use super::body::BodyShape;
@@ -41,9 +41,8 @@ operation! {
     /// With `writer` and `sequence`, the request is safe to repeat at any node after any failure.
     /// Without them, a repetition writes the records again.
     TRANSACTION: POST "/api/transactions" => serve_routed(write),
-    effect: Write,
+    call: Write,
     audit: Transaction,
-    when_busy: Refuse(Write),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[OutOfSequence]],
     query: TransactionQuery,
     body_rules: json!({"anyOf": [
@@ -64,9 +63,8 @@ operation! {
     /// each response, repeat it at any node until it succeeds, and poll with the returned `cursor`
     /// as `after`. Then each input has its output exactly once (KIP-447).
     WRITE_AND_COMMIT: POST "/api/consumers/{id}/transaction" => serve_routed(write_and_commit),
-    effect: Write,
+    call: WriteAndCommitInput,
     audit: Transaction,
-    when_busy: Serve,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[
         ConsumerNotFound, SessionFailed, PartitionUnavailable, SessionNotTransactional,
         InconsistentGroupProtocol, GroupJoinRefused, NoCommittedOffset, RebalanceInProgress,
@@ -86,6 +84,7 @@ operation! {
     /// A writer that has crashed continues with the next number. The response waits for a
     /// transaction of the writer that is being committed.
     WRITER: GET "/api/writers/{writer}" => serve_routed(describe_writer),
+    call: LastSequence,
     errors: &[KAFKA_ERRORS, OWNER_ERRORS, &[UnsupportedByDevBroker, TransactionsUnavailable]],
     openapi: {
         operation_id = "writer",
@@ -123,7 +122,7 @@ impl Recipient for WriterNode {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         Ok(match &self.0 {
             Some(key) => node.ownership.find_preferred_node(key, &call.routed),
             None => Located::Here(()),
@@ -165,11 +164,12 @@ async fn call_with_records<C>(
     records_of: fn(&mut C) -> &mut TransactionRecords,
 ) -> Result<Reply, Problem>
 where
-    C: OwnerCall<Output = Payload, To: Recipient<Node: NodePart>>,
+    C: ServedCall<Output = Payload>,
 {
     let mut addressed = request.admit_call(to, arguments).await?;
+    let mut call = request.call();
     loop {
-        match request.send_admitted(&addressed).await {
+        match request.send(&mut call, &addressed).await {
             Err(problem)
                 if problem.code == Code::RouteNotFound
                     && records_of(&mut addressed.arguments).name_key_format() => {}
@@ -180,20 +180,18 @@ where
 
 impl OwnerCall for Write {
     const NAME: &'static str = "writer/transaction";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Write);
 
     type To = WriterNode;
     type Output = Payload;
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut WriterNode,
         node: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         self.records.resolve(node, call).await?;
         Ok(())
     }
@@ -202,7 +200,7 @@ impl OwnerCall for Write {
         self.records.required_rights()
     }
 
-    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, Problem> {
         let deadline = here.call.deadline();
         let prepared = self.records.prepare(here.node, here.call).await?;
         let result = match (prepared.clone(), &self.writer) {
@@ -253,20 +251,18 @@ async fn write_and_commit(request: &mut RequestContext) -> Result<Reply, Problem
 
 impl OwnerCall for WriteAndCommitInput {
     const NAME: &'static str = "session/transaction";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Serve;
 
     type To = ToSession;
     type Output = Payload;
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut ToSession,
         node: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         self.records.resolve(node, call).await?;
         Ok(())
     }
@@ -275,7 +271,7 @@ impl OwnerCall for WriteAndCommitInput {
         self.records.required_rights()
     }
 
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target.handle();
         let deadline = here.call.deadline();
         let prepared = self.records.prepare(here.node, here.call).await?;
@@ -369,15 +365,12 @@ pub(super) struct LastSequence(Writer);
 
 impl OwnerCall for LastSequence {
     const NAME: &'static str = "writer/sequence";
+    const EFFECT: Effect = Effect::Read;
 
     type To = WriterNode;
     type Output = WriterResponse;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, WriterNode>) -> Result<Self::Output, Problem> {
         let caller = here.call.caller();
         let identity = caller.kafka_identity();
         let principal = caller.sharing_principal();

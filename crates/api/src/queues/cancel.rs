@@ -2,13 +2,14 @@
 
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{CancelRequest, CancelResult};
-use sluice_cluster::operations::{Cancel, CancelSelected};
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
 
+use super::command::{ToQueue, bulk_effect, run_authorized};
 use super::selector::{check_scope, check_selector, cursor, for_audit, for_event, take_selector};
 use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
+use sluice_queues::{CancelledMessages, JobPosition};
 
 operation! {
     /// Cancels the selected unfinished messages, such as the reminders of a key or the import of a tenant.
@@ -16,7 +17,7 @@ operation! {
     /// The queue does not deliver them any more, unless they are in flight. Their records stay in their topics.
     /// Unless it selects one position or a key, it needs the right to manage the queue.
     CANCEL: POST "/api/queues/{queue}/cancel" => serve_here(cancel),
-    effect: WriteOnce,
+    call: CancelSelected,
     audit: CancelMessage,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -112,4 +113,49 @@ async fn cancel(
         queue.note_event(request, EventKind::MessagesCancelled, &deed);
     }
     Reply::json(&result)
+}
+
+/// The command to end the message at a position.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Cancel(JobPosition);
+
+impl OwnerCall for Cancel {
+    const NAME: &'static str = "queue/cancel";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = Cancelled;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self(position) = self.clone();
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.cancel(&position).await }).await
+    }
+}
+
+/// The command to end the selected messages.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct CancelSelected(BulkRequest);
+
+impl OwnerCall for CancelSelected {
+    const NAME: &'static str = "queue/cancel-selected";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = CancelledMessages;
+
+    fn effect(&self) -> Effect {
+        bulk_effect(&self.0)
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self(request) = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(
+            &here,
+            async move { queue.cancel_selected(&request, end).await },
+        )
+        .await
+    }
 }

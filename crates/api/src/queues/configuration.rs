@@ -6,10 +6,10 @@ use std::time::Duration;
 use sluice_api_types::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
-use sluice_cluster::operations::Start;
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
 use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 
+use super::command::{ToQueue, run_on_queue_thread, send_command};
 use super::description::{describe_queue, queue_description};
 use super::push::{self, ApiPush, push_description};
 use super::start;
@@ -231,10 +231,8 @@ async fn wait_until_started(
     name: &QueueName,
     known: &KnownQueue,
 ) -> Result<(), Problem> {
-    let operations = request.state().operations();
     // After a recovery, the owner fails until its next attempt to open the queue.
-    while operations
-        .at_owner(request.call(), (name, known), Start)
+    while send_command(request, request.call(), ToQueue::new(name, known), Start)
         .await
         .is_err()
     {
@@ -298,4 +296,21 @@ fn unknown_topics(name: &QueueName, cause: &Problem) -> Problem {
         sluice_queues::log_topic(name)
     );
     Problem::new(Code::DeliveryLogUnusable, detail)
+}
+
+/// The command to wait until the queue knows where it starts.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Start;
+
+impl OwnerCall for Start {
+    const NAME: &'static str = "queue/start";
+    const EFFECT: Effect = Effect::Write;
+
+    type To = ToQueue;
+    type Output = ();
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let queue = here.target.queue.clone();
+        run_on_queue_thread(&here, async move { queue.wait_until_started().await }).await
+    }
 }

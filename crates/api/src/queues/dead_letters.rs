@@ -5,16 +5,17 @@ use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     ListedDeadLetter, RedriveResult,
 };
-use sluice_cluster::operations::{CountDeadLetters, ListDeadLetters, TakeDeadLetters};
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
 
+use super::command::{ToQueue, bulk_effect, run_authorized};
 use super::selector::{
     check_scope, check_selector, cursor, for_audit, for_event, key_base64, page_request,
     take_selector,
 };
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
+use sluice_queues::{ReasonCounts, ResultPage};
 
 struct Search {
     queue: RequestedQueue,
@@ -47,7 +48,7 @@ operation! {
     /// Each request searches a limited part of the dead-letter topic, so a page can be empty although
     /// `next` is not `null`. Records that others have written there are left out.
     LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
-    effect: Read,
+    call: ListDeadLetters,
     audit: InspectQueue,
     errors: &[KAFKA_ERRORS, INSPECT_ERRORS, &[SchemaRegistryUnavailable]],
     query: DeadLetterQuery,
@@ -89,7 +90,7 @@ operation! {
     /// Each request searches a limited part of the dead-letter topic. While `next` is not `null`,
     /// continue there, and add up the counts.
     REASONS: GET "/api/queues/{queue}/dead-letters/reasons" => serve_here(count),
-    effect: Read,
+    call: CountDeadLetters,
     audit: InspectQueue,
     errors: &[KAFKA_ERRORS, INSPECT_ERRORS, &[SchemaRegistryUnavailable]],
     query: DeadLetterQuery,
@@ -191,7 +192,7 @@ operation! {
     /// It takes the dead letters of this queue that exist now and were not redriven or discarded before. Only
     /// this queue delivers them: nothing is written to its topics. Their `delivery_count` begins at 1 again.
     REDRIVE: POST "/api/queues/{queue}/redrive" => serve_here(redrive),
-    effect: WriteOnce,
+    call: TakeDeadLetters,
     audit: RedriveQueue,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -217,7 +218,7 @@ operation! {
     /// They are no longer counted, and no redrive takes them. Their records stay in the dead-letter
     /// topic. To discard all of them, send `{"all": true}`.
     DISCARD: POST "/api/queues/{queue}/discard" => serve_here(discard),
-    effect: WriteOnce,
+    call: TakeDeadLetters,
     audit: DiscardDeadLetter,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -235,4 +236,83 @@ async fn discard(request: &RequestContext, input: Selected) -> Result<Reply, Pro
         complete: taken.is_complete,
         next: taken.next.map(|cursor| cursor.to_string()),
     })
+}
+
+/// The command to list a page of open dead letters.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListDeadLetters {
+    selector: Selector,
+    page: PageRequest,
+}
+
+impl OwnerCall for ListDeadLetters {
+    const NAME: &'static str = "queue/dead-letters";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = ResultPage<sluice_queues::DeadLetter>;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self { selector, page } = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            queue.list_dead_letters(&selector, &page, end).await
+        })
+        .await
+    }
+}
+
+/// The command to count open dead letters by reason.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct CountDeadLetters {
+    selector: Selector,
+    page: PageRequest,
+}
+
+impl OwnerCall for CountDeadLetters {
+    const NAME: &'static str = "queue/count-dead-letters";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = ReasonCounts;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self { selector, page } = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            queue.count_dead_letters(&selector, &page, end).await
+        })
+        .await
+    }
+}
+
+/// The command to redrive or discard the selected dead letters.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct TakeDeadLetters {
+    request: BulkRequest,
+    action: DeadLetterAction,
+}
+
+impl OwnerCall for TakeDeadLetters {
+    const NAME: &'static str = "queue/take-dead-letters";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = TakenDeadLetters;
+
+    fn effect(&self) -> Effect {
+        bulk_effect(&self.request)
+    }
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self { request, action } = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            queue.take_dead_letters(&request, action, end).await
+        })
+        .await
+    }
 }

@@ -11,8 +11,14 @@ use sluice_queues::QueueStatus;
 use sluice_types::{DeliveryRate, QueueSpec};
 
 use super::RequestedQueue;
+use super::command::{ToQueue, run_on_queue_thread, send_command};
 use super::push::{ask_pushers, push_description};
 use crate::prelude::*;
+use sluice_cluster::peers::Peers;
+use sluice_cluster::queues::StatusQuery;
+use sluice_runtime::Deadline;
+use std::time::Duration;
+use tokio::time::timeout_at;
 
 operation! {
     /// The queue: its configuration, how much is in it, and what clients do with it.
@@ -71,13 +77,18 @@ pub(super) async fn describe_queue(
     call.times = call
         .times
         .of_part(call.times.step_deadline(RequestStep::ReadQueueDepth));
-    let operations = state.operations();
+    let status = async {
+        match send_command(request, call, ToQueue::new(name, known), Describe).await {
+            Ok(status) => Some(state.queues.without_short_stall(status)),
+            Err(_) => status_with_error(state, name).await,
+        }
+    };
     let push = async {
         spec.push.as_ref()?;
         let pushers = ask_pushers(request, name).await;
         push_description(name, spec, &pushers, may_read(request, &spec.topics))
     };
-    let (push, status) = futures::join!(push, operations.describe(call, (name, known)));
+    let (push, status) = futures::join!(push, status);
     Reply::json(&queue_description(request, name, spec, status, push))
 }
 
@@ -120,4 +131,49 @@ pub(crate) fn queue_description(
         topics: spec.topics.clone(),
     };
     QueueDescription { setup, figures }
+}
+
+/// The command to return the status of a queue, with a depth that Kafka has just reported if it
+/// does so in time.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Describe;
+
+impl OwnerCall for Describe {
+    const NAME: &'static str = "queue/describe";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = QueueStatus;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let queue = here.target.queue.clone();
+        let end = Deadline::after(here.call.deadline().remaining() / 4 * 3).instant();
+        let describing = async move {
+            let is_measured = timeout_at(end, queue.measure()).await.is_ok();
+            let mut status = queue.status();
+            if !is_measured {
+                status.figures.depth = None;
+            }
+            Ok(status)
+        };
+        run_on_queue_thread(&here, describing).await
+    }
+}
+
+/// Returns the status of a queue whose owner knows why it does not work.
+async fn status_with_error(state: &AppState, name: &QueueName) -> Option<QueueStatus> {
+    const TIMEOUT: Duration = Duration::from_millis(250);
+    let query = StatusQuery(Some(name.clone()));
+    let owner = state.queues.owner(name)?;
+    let deadline = Deadline::after(TIMEOUT).instant();
+    let mut statuses = if state.queues.owns(name) {
+        state.queues.ask_this_node(query, deadline).await?
+    } else {
+        state.peers.ask(&owner, &query, deadline).await?
+    };
+    let mut status = statuses
+        .remove(name)
+        .filter(|it| it.figures.kafka_error.is_some())?;
+    status.figures.depth = None;
+    Some(status)
 }

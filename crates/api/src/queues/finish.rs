@@ -8,10 +8,12 @@ use sluice_api_types::queues::{
     Delay, Delays, ExtendRequest, MAX_RECEIPTS, Reason, Reasons, ReceiptResultsResponse,
     ReceiptsRequest, RejectRequest, ReleaseRequest,
 };
-use sluice_cluster::operations::{self as commands, Actions};
-use sluice_queues::{Action, Receipt};
+use sluice_cluster::peers::PeerCall;
+use sluice_cluster::queues::{self, Actions, FinishQuery, QueueAddress};
+use sluice_queues::{Action, Outcome, Receipt};
 
 use super::RequestedQueue;
+use super::command::{ToQueue, run_inline, send_command};
 use crate::prelude::*;
 
 /// The body of a request that finishes messages.
@@ -24,9 +26,8 @@ operation! {
     ///
     /// They are done, and are not delivered again. You can send this request to any node.
     ACK: POST "/api/queues/{queue}/ack" => serve_here(finish::<ReceiptsRequest>),
-    effect: WriteOnce,
+    call: FinishMessages,
     audit: Ack,
-    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "ackMessages",
@@ -48,9 +49,8 @@ operation! {
     /// Without `delay_ms`, they have failed: this uses one of their `max_deliveries`, and they wait for
     /// the queue's backoff. With `delay_ms`, even 0, they wait for that time, and no delivery is used.
     RELEASE: POST "/api/queues/{queue}/release" => serve_here(finish::<ReleaseRequest>),
-    effect: WriteOnce,
+    call: FinishMessages,
     audit: Release,
-    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "releaseMessages",
@@ -98,9 +98,8 @@ fn text_of(reason: &Reason) -> Arc<str> {
 operation! {
     /// Rejects messages. They become dead letters, and are not delivered again.
     REJECT: POST "/api/queues/{queue}/reject" => serve_here(finish::<RejectRequest>),
-    effect: WriteOnce,
+    call: FinishMessages,
     audit: Reject,
-    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "rejectMessages",
@@ -128,9 +127,8 @@ operation! {
     ///
     /// You can have a message for 12 hours in total.
     EXTEND: POST "/api/queues/{queue}/extend" => serve_here(finish::<ExtendRequest>),
-    effect: WriteOnce,
+    call: FinishMessages,
     audit: Extend,
-    when_busy: Acknowledge,
     errors: &[BODY_ERRORS],
     openapi: {
         operation_id = "extendMessages",
@@ -221,9 +219,48 @@ impl<Body: FinishBody> Input for Finish<Body> {
 
 /// What happens to a single message is in the response, and is not an error of the request.
 async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<Reply, Problem> {
-    let operations = request.state().operations();
-    let queue = &input.queue.name;
-    let finish = commands::Finish(input.receipts.clone(), input.actions.clone());
-    let results = operations.finish(request.call(), queue, finish).await;
-    Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(input.receipts.len()))
+    let count = input.receipts.len();
+    let to = ToQueue(QueueAddress::of_any_revision(&input.queue.name));
+    let command = FinishMessages(queues::Finish(input.receipts, input.actions.clone()));
+    let results = send_command(request, request.call(), to, command).await;
+    let results = results.unwrap_or_else(|problem| vec![outcome_after(&problem); count]);
+    input
+        .actions
+        .count_outcomes(&request.state().queues, &results);
+    Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(count))
+}
+
+/// Returns what has become of the messages of a command that has failed, on whichever node.
+pub(super) fn outcome_after(problem: &Problem) -> Outcome {
+    if problem.code == Code::QueueNotFound {
+        Outcome::Expired
+    } else {
+        Outcome::NotConfirmed
+    }
+}
+
+/// The command to apply a worker's action to messages.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FinishMessages(queues::Finish);
+
+impl OwnerCall for FinishMessages {
+    const NAME: &'static str = <FinishQuery as PeerCall>::NAME;
+    const EFFECT: Effect = Effect::WriteOnce;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Acknowledge;
+
+    type To = ToQueue;
+    type Output = Vec<Outcome>;
+
+    /// An acknowledgement can be repeated: if it had its effect, the outcome is final.
+    fn effect(&self) -> Effect {
+        match self.0 {
+            queues::Finish(_, Actions::Shared(Action::Acknowledge)) => Effect::Write,
+            _ => Self::EFFECT,
+        }
+    }
+
+    /// It locks the queue on the thread of its request, which saves two changes of thread.
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Vec<Outcome>, Problem> {
+        run_inline(&here, self.0.apply(&here.target.queue)).await
+    }
 }

@@ -3,8 +3,15 @@
 use sluice_api_types::queues::HandoverResult;
 use sluice_queues::HandoverState;
 
+use super::command::{ToQueue, run_authorized, send_command};
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
+use sluice_cluster::queues::{self, KnownQueue};
+use sluice_runtime::Deadline;
+use sluice_types::{QueueGroup, QueueSpec};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 operation! {
     /// Hands the queue's Kafka group over to consumers, and deletes the queue.
@@ -31,11 +38,10 @@ async fn hand_over(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    let operations = request.state().operations();
     loop {
         let known = queue.find(request).await?;
         queue.check_removed_topics(request, &known).await?;
-        let attempt = operations.hand_queue_over(|| request.call(), &queue.name, &known);
+        let attempt = try_handover(request, &queue.name, &known);
         let result = match attempt.await? {
             Some(HandoverState::Ready(offsets)) => HandoverResult {
                 complete: true,
@@ -60,4 +66,103 @@ async fn hand_over(
         };
         return Reply::json(&result);
     }
+}
+
+/// Tries to hand a queue over. With [`HandoverState::Ready`], the offsets are committed and the queue
+/// is deleted. Returns `None` if somebody has changed the queue meanwhile.
+///
+/// # Errors
+/// Those of the commands and of the registry. After `outcome_unknown`, the queue may be
+/// paused or deleted.
+async fn try_handover(
+    request: &RequestContext,
+    name: &QueueName,
+    known: &KnownQueue,
+) -> Result<Option<HandoverState>, Problem> {
+    let queues = &request.state().queues;
+    let state = send_command(
+        request,
+        request.call(),
+        ToQueue::new(name, known),
+        FinishGaps,
+    )
+    .await?;
+    if let HandoverState::Waiting(_) = state {
+        return Ok(Some(state));
+    }
+    // The pause is in the registry, so that it also holds for the next owner.
+    let spec = Arc::new(QueueSpec {
+        is_paused: true,
+        group: QueueGroup::HandedOver,
+        ..QueueSpec::clone(&known.spec)
+    });
+    let Some(paused) = queues.replace_spec(name, known, spec).await? else {
+        return Ok(None);
+    };
+    let unconfirmed = |error: queues::Error| {
+        tracing::warn!(%error, queue = %name, "a queue may stay paused after a failed handover");
+        outcome_unknown()
+    };
+    let committing = send_command(
+        request,
+        request.call(),
+        ToQueue::new(name, &paused),
+        CommitHandover,
+    );
+    match committing.await {
+        Ok(ready @ HandoverState::Ready(_)) => {
+            let deleting = queues.delete(name, &paused);
+            let is_deleted = deleting.await.map_err(unconfirmed)?;
+            Ok(is_deleted.then_some(ready))
+        }
+        failed => {
+            let resuming = queues.replace_spec(name, &paused, Arc::clone(&known.spec));
+            resuming.await.map_err(unconfirmed)?;
+            failed.map(Some)
+        }
+    }
+}
+
+/// The command to deliver only what consumers would skip, and to wait until that has ended.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FinishGaps;
+
+impl OwnerCall for FinishGaps {
+    const NAME: &'static str = "queue/finish-gaps";
+    const EFFECT: Effect = Effect::Write;
+
+    type To = ToQueue;
+    type Output = HandoverState;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let end = end_of_step(here.call.deadline());
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.finish_gaps(end).await }).await
+    }
+}
+
+/// The command to commit the final offsets of a paused queue.
+#[derive(Serialize, Deserialize)]
+pub(super) struct CommitHandover;
+
+impl OwnerCall for CommitHandover {
+    const NAME: &'static str = "queue/commit-handover";
+    const EFFECT: Effect = Effect::Write;
+
+    type To = ToQueue;
+    type Output = HandoverState;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let end = end_of_step(here.call.deadline());
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.commit_handover(end).await }).await
+    }
+}
+
+/// The longest time for which one step waits for the workers, or searches the unread records.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// Leaves time for the later steps of the request.
+fn end_of_step(deadline: Deadline) -> Instant {
+    Instant::now() + MAX_WAIT.min(deadline.remaining() / 3)
 }

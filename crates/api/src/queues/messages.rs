@@ -6,14 +6,15 @@ use sluice_api_types::queues::{
     ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
     RejectAtRequest,
 };
-use sluice_cluster::operations::{FindMessages, Intervene};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use tokio::time::timeout_at;
 
+use super::command::{ToQueue, run_authorized};
 use super::selector::{check_selector, job_position, key_base64, page_request, take_selector};
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue};
 use crate::prelude::*;
+use sluice_queues::{ActionResult, JobPosition, PageRequest, ResultPage};
 
 operation! {
     /// Looks up messages by position, key, tenant, time, reason or state.
@@ -22,7 +23,7 @@ operation! {
     /// their ends, a limited part in each request. A page can be empty although `next` is not `null`.
     /// A look-up by position also returns the record.
     LIST: GET "/api/queues/{queue}/messages" => serve_here(list),
-    effect: Read,
+    call: FindMessages,
     audit: InspectQueue,
     errors: &[KAFKA_ERRORS, INSPECT_ERRORS, &[SchemaRegistryUnavailable]],
     query: MessagesQuery,
@@ -170,7 +171,7 @@ async fn intervene(
 operation! {
     /// Makes a delayed or retrying message due now.
     RUN: POST "/api/queues/{queue}/messages/run" => serve_here(run),
-    effect: WriteOnce,
+    call: Intervene,
     audit: RunMessage,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -194,7 +195,7 @@ operation! {
     /// The worker's receipt expires, and the delivery does not count as a failure. The worker is not
     /// interrupted, so the job may run twice at the same time.
     TAKE_BACK: POST "/api/queues/{queue}/messages/take-back" => serve_here(take_back),
-    effect: WriteOnce,
+    call: Intervene,
     audit: TakeBackMessage,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -217,7 +218,7 @@ operation! {
     ///
     /// If a worker has the message, its receipt expires.
     REJECT: POST "/api/queues/{queue}/messages/reject" => serve_here(reject),
-    effect: WriteOnce,
+    call: Intervene,
     audit: RejectMessage,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -243,4 +244,53 @@ async fn reject(
     };
     let message = ManagerRequest { queue, body };
     intervene(request, message, Intervention::Reject(reason)).await
+}
+
+/// The command to look up a page of messages.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FindMessages {
+    selector: Selector,
+    page: PageRequest,
+}
+
+impl OwnerCall for FindMessages {
+    const NAME: &'static str = "queue/messages";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = ResultPage<InspectedMessage>;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self { selector, page } = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            queue.find_messages(&selector, &page, end).await
+        })
+        .await
+    }
+}
+
+/// The command to act on the message at a position.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Intervene {
+    position: JobPosition,
+    intervention: Intervention,
+}
+
+impl OwnerCall for Intervene {
+    const NAME: &'static str = "queue/intervene";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = ActionResult;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let it = self.clone();
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move {
+            queue.intervene(&it.position, &it.intervention).await
+        })
+        .await
+    }
 }

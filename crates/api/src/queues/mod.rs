@@ -1,6 +1,7 @@
 //! Serves queues: `/api/queues` and `/api/queues/…`.
 //!
 //! ```text
+//! command.rs           takes the commands of the files below to the owner
 //! receive.rs           waits for messages
 //! finish.rs            acknowledges, releases, rejects and extends them
 //! selector.rs          selects them for the following three, and for dead letters
@@ -23,6 +24,7 @@
 //! ```
 
 mod cancel;
+mod command;
 mod configuration;
 mod dead_letters;
 pub(crate) mod description;
@@ -48,11 +50,11 @@ use std::collections::BTreeSet;
 
 use sluice_api_types::admin::EventKind;
 use sluice_cluster::ClockQuery;
-use sluice_cluster::operations::{self as commands, ToQueue};
 use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_types::QueueSpec;
 use tracing::Span;
 
+use self::command::{ListRemovedTopics, ToQueue, send_command};
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
@@ -90,26 +92,26 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 };
 
 pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
-    PeerRoute::call::<receive::ReceiveParameters>(WhenBusy::Refuse(Activity::Receive)),
-    PeerRoute::queue_command::<commands::Finish>(),
-    PeerRoute::queue_command::<commands::Cancel>(),
-    PeerRoute::queue_command::<commands::Start>(),
-    PeerRoute::queue_command::<commands::Describe>(),
-    PeerRoute::queue_command::<commands::RetryNow>(),
-    PeerRoute::queue_command::<commands::Purge>(),
-    PeerRoute::queue_command::<commands::CancelSelected>(),
-    PeerRoute::queue_command::<commands::FindMessages>(),
-    PeerRoute::queue_command::<commands::Intervene>(),
-    PeerRoute::queue_command::<commands::PreviewReplay>(),
-    PeerRoute::queue_command::<commands::StartReplay>(),
-    PeerRoute::queue_command::<commands::ListReplays>(),
-    PeerRoute::queue_command::<commands::StopReplay>(),
-    PeerRoute::queue_command::<commands::FinishGaps>(),
-    PeerRoute::queue_command::<commands::CommitHandover>(),
-    PeerRoute::queue_command::<commands::CountDeadLetters>(),
-    PeerRoute::queue_command::<commands::TakeDeadLetters>(),
-    PeerRoute::queue_command::<commands::ListRemovedTopics>(),
-    PeerRoute::queue_command::<commands::ListDeadLetters>(),
+    PeerRoute::call::<receive::ReceiveParameters>(),
+    PeerRoute::call::<finish::FinishMessages>(),
+    PeerRoute::call::<cancel::Cancel>(),
+    PeerRoute::call::<configuration::Start>(),
+    PeerRoute::call::<description::Describe>(),
+    PeerRoute::call::<retry::RetryNow>(),
+    PeerRoute::call::<purge::Purge>(),
+    PeerRoute::call::<cancel::CancelSelected>(),
+    PeerRoute::call::<messages::FindMessages>(),
+    PeerRoute::call::<messages::Intervene>(),
+    PeerRoute::call::<replay::PreviewReplay>(),
+    PeerRoute::call::<replay::StartReplay>(),
+    PeerRoute::call::<replay::ListReplays>(),
+    PeerRoute::call::<replay::StopReplay>(),
+    PeerRoute::call::<handover::FinishGaps>(),
+    PeerRoute::call::<handover::CommitHandover>(),
+    PeerRoute::call::<dead_letters::CountDeadLetters>(),
+    PeerRoute::call::<dead_letters::TakeDeadLetters>(),
+    PeerRoute::call::<ListRemovedTopics>(),
+    PeerRoute::call::<dead_letters::ListDeadLetters>(),
     query_route!(StatusQuery, |state, query| state.queues.statuses(query)),
     query_route!(CapacityQuery, |state, query| state
         .queues
@@ -117,8 +119,8 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     query_route!(ClockQuery, |_, _| ClockQuery::respond()),
     query_route!(workers::WorkersQuery, workers::node_workers),
     query_route!(sluice_push::PushQuery, push::node_pushers),
-    PeerRoute::query::<sluice_push::RelayedPushQuery>(|call| {
-        Box::pin(call.serve_waiting_query(push::relay_query))
+    PeerRoute::query::<sluice_push::RelayedPushQuery>(|state, call| {
+        Box::pin(call.serve_waiting_query(state, push::relay_query))
     }),
 ];
 
@@ -286,10 +288,8 @@ impl RequestedQueue {
         known: &KnownQueue,
         command: C,
     ) -> Result<C::Output, Problem> {
-        let operations = request.state().operations();
-        Ok(operations
-            .at_owner(request.call(), (&self.name, known), command)
-            .await?)
+        let to = ToQueue::new(&self.name, known);
+        send_command(request, request.call(), to, command).await
     }
 
     /// Checks the rights for the topics that were taken out of the queue, and may still have messages. The
@@ -302,9 +302,7 @@ impl RequestedQueue {
         if request.caller().principal().is_none() {
             return Ok(());
         }
-        let topics = self
-            .send_command(request, known, commands::ListRemovedTopics)
-            .await?;
+        let topics = self.send_command(request, known, ListRemovedTopics).await?;
         if topics.is_empty() {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 use sluice_api_types::admin::EventKind;
 
+use super::command::{ToQueue, run_authorized};
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
@@ -10,7 +11,7 @@ operation! {
     ///
     /// Its topics keep their records, and its dead letters stay.
     PURGE: POST "/api/queues/{queue}/purge" => serve_here(purge),
-    effect: WriteOnce,
+    call: Purge,
     audit: PurgeQueue,
     response_type: Other,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS],
@@ -25,9 +26,23 @@ async fn purge(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    queue
-        .on_whole_queue(request, sluice_cluster::operations::Purge)
-        .await?;
+    queue.on_whole_queue(request, Purge).await?;
     queue.note_event(request, EventKind::QueuePurged, "purged it");
     Ok(Reply::no_content())
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Purge;
+
+impl OwnerCall for Purge {
+    const NAME: &'static str = "queue/purge";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = ();
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.purge().await }).await
+    }
 }

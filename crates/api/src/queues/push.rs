@@ -3,10 +3,10 @@
 use sluice_api_types::queues::{
     PushConfiguration, PushDescription, PushFailure, PushLimit, PushState, PushUrl,
 };
-use sluice_cluster::operations::Peers;
+use sluice_calls::problem::FieldError;
+use sluice_cluster::peers::Peers;
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
-use sluice_http::error::FieldError;
 use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
 use sluice_types::{PushSpec, QueueSpec};
 use tokio::time::Instant;

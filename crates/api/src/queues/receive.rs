@@ -5,9 +5,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
-use sluice_cluster::operations::TargetGone;
+use sluice_calls::problem::kafka_timeout;
 use sluice_cluster::queues::{
-    self, KnownQueue, QueueAccess, QueueResponse, QueueTemplate, Receive, configure_rights,
+    KnownQueue, QueueAccess, QueueResponse, QueueTemplate, Receive, configure_rights,
 };
 use sluice_cluster::sessions;
 use sluice_formats::{HeadersFormat, MessageFormat};
@@ -39,9 +39,8 @@ operation! {
     /// Each message goes to one client, which has it for `visibility_ms`. If it is not acknowledged by
     /// then, that is a failure, and it is delivered again after the queue's backoff.
     RECEIVE: POST "/api/queues/{queue}/receive" => serve_routed(receive),
-    effect: Poll,
+    call: ReceiveParameters,
     audit: Receive,
-    when_busy: Refuse(Receive),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[
         QueueNotFound, QueueExists, PartitionUnavailable, SchemaRegistryNotConfigured,
         SchemaRegistryUnavailable, TooManyUnacknowledged,
@@ -129,8 +128,8 @@ async fn receive(request: &mut RequestContext) -> Result<Reply, Problem> {
     // Only here, so that a queue which is deleted afterwards is not created again.
     let creating = receive.arguments.find_or_create(&receive.to, request);
     let created = timeout_at(request.times().client_deadline, creating).await;
-    created.map_err(|_| CallError::TimedOut)??;
-    Ok(request.send_admitted(&receive).await?.into())
+    created.map_err(|_| kafka_timeout())??;
+    Ok(request.send(&mut request.call(), &receive).await?.into())
 }
 
 /// The queue of a receive request.
@@ -151,7 +150,7 @@ impl Recipient for WorkedQueue {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let times = &call.times;
         let opened_by = Deadline::at(times.received_at + OPENING_TIME).min(times.work_deadline);
         let deadline = times.wait_deadline.max(opened_by);
@@ -217,13 +216,11 @@ impl ReceiveParameters {
 
 impl OwnerCall for ReceiveParameters {
     const NAME: &'static str = "queue/receive";
+    const EFFECT: Effect = Effect::Poll;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Receive);
 
     type To = WorkedQueue;
     type Output = Payload;
-
-    fn effect(&self) -> Effect {
-        Effect::Poll
-    }
 
     fn time_limit(&self) -> TimeLimit {
         TimeLimit::Poll {
@@ -244,7 +241,7 @@ impl OwnerCall for ReceiveParameters {
         to: &mut WorkedQueue,
         node: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         if call.routed.is_forwarded() {
             Span::current().record("group", to.name.as_str());
             // First, so that the error for a missing right does not show the topics of the queue.
@@ -265,7 +262,7 @@ impl OwnerCall for ReceiveParameters {
         QueueAccess::Work.rights(&to.name, topics)
     }
 
-    async fn run(&self, here: Here<'_, WorkedQueue>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, WorkedQueue>) -> Result<Self::Output, Problem> {
         let Some(queue) = here.target else {
             return Ok(self.empty_reply(Outcome::Expired));
         };
@@ -304,9 +301,6 @@ impl OwnerCall for ReceiveParameters {
             Ok(response) => {
                 write_reply(&here, self, receiving, response, ack_results.as_deref()).await
             }
-            Err(queues::Error::Queue(sluice_queues::Error::Closed)) => {
-                return Err(CallError::TargetGone(TargetGone::QueueClosed));
-            }
             Err(error) => Err(error.into()),
         };
         Ok(replied.map_err(|problem| match ack_results {
@@ -315,17 +309,13 @@ impl OwnerCall for ReceiveParameters {
         })?)
     }
 
-    fn without_recipient(
-        &self,
-        error: sessions::Error,
-        call: &Call<'_>,
-    ) -> Result<Payload, CallError> {
-        match error {
-            sessions::Error::ShuttingDown if call.routed.is_forwarded() => Err(error.into()),
-            sessions::Error::OwnerUnavailable | sessions::Error::ShuttingDown => {
+    fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {
+        match problem.code {
+            Code::ShuttingDown if call.routed.is_forwarded() => Err(problem),
+            Code::OwnerUnavailable | Code::ShuttingDown => {
                 Ok(self.empty_reply(Outcome::NotConfirmed))
             }
-            other => Err(other.into()),
+            _ => Err(problem),
         }
     }
 

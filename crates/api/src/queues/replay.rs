@@ -6,14 +6,15 @@ use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{
     RecordPosition, Replay, ReplayList, ReplayRequest, ReplayedPartition,
 };
-use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
 use sluice_queues::{ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
 
+use super::command::{ToQueue, run_authorized};
 use super::selector::{check_scope, check_selector, cursor, for_audit, take_selector};
 use super::{
     INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest, RequestedQueue,
 };
 use crate::prelude::*;
+use sluice_queues::SearchCursor;
 
 const NOTE_ON_TIMES: &str = "Times are those of the records, not of their processing. If the queue had a backlog or retries, begin earlier.";
 
@@ -26,7 +27,7 @@ operation! {
     /// A queue has one replay at a time, and remembers the last 10, so repeating this request
     /// starts no second one.
     REPLAY: POST "/api/queues/{queue}/replay" => serve_here(replay),
-    effect: Write,
+    call: StartReplay,
     audit: ReplayQueue,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[ReplayRunning, AmbiguousPosition, SchemaRegistryUnavailable, TooManyUnacknowledged]],
     openapi: {
@@ -137,6 +138,7 @@ async fn replay(
 operation! {
     /// Lists the last 10 replays of the queue with their progress, the newest first.
     LIST: GET "/api/queues/{queue}/replays" => serve_here(list),
+    call: ListReplays,
     errors: &[KAFKA_ERRORS, INSPECT_ERRORS],
     openapi: {
         operation_id = "listReplays",
@@ -171,7 +173,7 @@ async fn list(
 operation! {
     /// Stops a replay. Workers keep the messages that they hold, and its other messages end.
     STOP: DELETE "/api/queues/{queue}/replays/{replay}" => serve_here(stop),
-    effect: Write,
+    call: StopReplay,
     audit: StopReplay,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[ReplayNotFound]],
     openapi: {
@@ -195,4 +197,96 @@ async fn stop(
     let deed = format!("stopped the replay {}", status.id);
     queue.note_event(request, EventKind::ReplayStopped, &deed);
     Reply::json(&describe(status))
+}
+
+/// The command to show what a replay would do.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct PreviewReplay {
+    id: Option<ReplayId>,
+    selection: ReplaySelection,
+    after: Option<SearchCursor>,
+}
+
+impl OwnerCall for PreviewReplay {
+    const NAME: &'static str = "queue/preview-replay";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = ReplayStatus;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let it = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            let id = it
+                .id
+                .unwrap_or_else(|| queue.default_replay_id(&it.selection));
+            queue
+                .preview_replay(&id, &it.selection, it.after.as_ref(), end)
+                .await
+        })
+        .await
+    }
+}
+
+/// The command to start a replay, unless the queue knows its id.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StartReplay {
+    id: Option<ReplayId>,
+    selection: ReplaySelection,
+}
+
+impl OwnerCall for StartReplay {
+    const NAME: &'static str = "queue/start-replay";
+    const EFFECT: Effect = Effect::Write;
+
+    type To = ToQueue;
+    type Output = ReplayStatus;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let it = self.clone();
+        let queue = here.target.queue.clone();
+        let end = here.call.deadline().instant();
+        run_authorized(&here, async move {
+            let id = it
+                .id
+                .unwrap_or_else(|| queue.default_replay_id(&it.selection));
+            queue.start_replay(&id, &it.selection, end).await
+        })
+        .await
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListReplays;
+
+impl OwnerCall for ListReplays {
+    const NAME: &'static str = "queue/replays";
+    const EFFECT: Effect = Effect::Read;
+
+    type To = ToQueue;
+    type Output = Vec<ReplayStatus>;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { Ok(queue.replays()) }).await
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StopReplay(ReplayId);
+
+impl OwnerCall for StopReplay {
+    const NAME: &'static str = "queue/stop-replay";
+    const EFFECT: Effect = Effect::Write;
+
+    type To = ToQueue;
+    type Output = ReplayStatus;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let Self(id) = self.clone();
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.stop_replay(&id).await }).await
+    }
 }

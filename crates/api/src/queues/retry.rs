@@ -2,8 +2,8 @@
 
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::RetryResult;
-use sluice_cluster::operations::RetryNow;
 
+use super::command::{ToQueue, run_authorized};
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
@@ -12,7 +12,7 @@ operation! {
     ///
     /// Send it after you have fixed the cause of their failures. They keep their delivery counts.
     RETRY: POST "/api/queues/{queue}/retry" => serve_here(retry),
-    effect: WriteOnce,
+    call: RetryNow,
     audit: RetryQueue,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS],
     openapi: {
@@ -32,4 +32,21 @@ async fn retry(
         queue.note_event(request, EventKind::MessagesRetried, &deed);
     }
     Reply::json(&RetryResult { retried })
+}
+
+/// The command to make all retrying messages due now. It returns their number.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RetryNow;
+
+impl OwnerCall for RetryNow {
+    const NAME: &'static str = "queue/retry";
+    const EFFECT: Effect = Effect::WriteOnce;
+
+    type To = ToQueue;
+    type Output = u64;
+
+    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+        let queue = here.target.queue.clone();
+        run_authorized(&here, async move { queue.retry_now().await }).await
+    }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use sluice_cluster::queues::PutMode;
-use sluice_cluster::reset_offsets::partitions_of;
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_types::{Offsets, PartitionMap, QueueGroup, QueueSpec, QueueStart, StartPoint};
@@ -99,7 +98,7 @@ async fn find_offsets(
     topics: &BTreeSet<TopicName>,
 ) -> Result<Offsets, Problem> {
     let admin = request.admin();
-    let partitions = partitions_of(&admin, topics).await?;
+    let partitions = admin.partitions_of(topics).await?;
     let mut given = given.clone();
     given.retain(|at, _| topics.contains(&at.topic));
     let unknown: Partitions = given

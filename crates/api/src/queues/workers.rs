@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sluice_api_types::queues::{Worker, WorkerId, WorkerList};
-use sluice_cluster::operations::PeerCall;
+use sluice_cluster::peers::PeerCall;
 
 use super::AnyQueue;
 use crate::admin::ask_all;

@@ -7,7 +7,6 @@
 //! | does not hold, although it is a member | left to the partition's owner, and confirmed only if it adds nothing to the group's commits |
 
 use sluice_actors::{Commit, SessionError};
-use sluice_cluster::reset_offsets::partitions_of;
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::Admin;
 use sluice_types::{Offsets, RestInstance, RestServer};
@@ -67,15 +66,13 @@ pub(super) async fn commit(request: &mut RequestContext) -> Result<Reply, Proble
 /// Commits the offsets, and returns the server that the instance imitates.
 impl OwnerCall for SentOffsets {
     const NAME: &'static str = "instance/commit";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Acknowledge;
 
     type To = ToInstance;
     type Output = RestServer;
 
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let session = here.target;
         let settings = settings_of(session)?;
         let what = self.to_commit(settings)?;
@@ -107,7 +104,7 @@ impl OwnerCall for SentOffsets {
 }
 
 /// Has the session commit in the partitions that it holds. Returns what it has committed.
-async fn commit_held(here: &Here<'_, ToInstance>, what: Commit) -> Result<Offsets, CallError> {
+async fn commit_held(here: &Here<'_, ToInstance>, what: Commit) -> Result<Offsets, Problem> {
     let handle = here.target.handle();
     match handle.commit(what, here.call.deadline()).await {
         Ok(committed) if committed.not_assigned.is_empty() => Ok(committed.offsets),
@@ -122,10 +119,7 @@ async fn commit_held(here: &Here<'_, ToInstance>, what: Commit) -> Result<Offset
 }
 
 /// Commits as a consumer does that has not joined its group. Clients reset a group in this way.
-async fn commit_from_outside(
-    here: &Here<'_, ToInstance>,
-    offsets: Offsets,
-) -> Result<(), CallError> {
+async fn commit_from_outside(here: &Here<'_, ToInstance>, offsets: Offsets) -> Result<(), Problem> {
     let caller = here.call.caller();
     let group = here.target.handle().spec().group_id.clone();
     let topics = Vec::from_iter(offsets.topics().keys().cloned());
@@ -155,7 +149,7 @@ async fn require_existing(admin: &Admin<'_>, offsets: &Offsets) -> Result<(), Ka
         return Err(KafkaError::TopicNotFound(reserved));
     }
     let mut missing = offsets.partitions();
-    missing.take(&partitions_of(admin, topics).await?);
+    missing.take(&admin.partitions_of(topics).await?);
     if missing.is_empty() {
         Ok(())
     } else {
@@ -172,7 +166,7 @@ async fn require_reached(
     here: &Here<'_, ToInstance>,
     offsets: &Offsets,
     starts_over: bool,
-) -> Result<(), CallError> {
+) -> Result<(), Problem> {
     let spec = here.target.handle().spec();
     let group = spec.group_id.clone();
     let partitions = offsets.iter().map(|(at, _)| at);
@@ -218,15 +212,12 @@ pub(super) struct GetCommitted(Partitions);
 
 impl OwnerCall for GetCommitted {
     const NAME: &'static str = "instance/offsets";
+    const EFFECT: Effect = Effect::Read;
 
     type To = ToInstance;
     type Output = Vec<Value>;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let group = here.target.handle().spec().group_id.clone();
         let committed = admin_of(&here).committed(group, None).await?;
         let visible = self.0.iter().filter(|at| is_visible(&here, at));

@@ -9,8 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use sluice_actors::{MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
-use sluice_cluster::operations::Addressed;
-use sluice_cluster::sessions;
+use sluice_calls::Addressed;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
@@ -148,13 +147,11 @@ fn no_records() -> Payload {
 
 impl OwnerCall for PollRecords {
     const NAME: &'static str = "instance/records";
+    const EFFECT: Effect = Effect::Poll;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Poll);
 
     type To = ToSession;
     type Output = Payload;
-
-    fn effect(&self) -> Effect {
-        Effect::Poll
-    }
 
     fn time_limit(&self) -> TimeLimit {
         self.poll.time_limit()
@@ -164,7 +161,7 @@ impl OwnerCall for PollRecords {
         Work::Continued
     }
 
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target;
         let settings = settings_of(session)?;
         self.check(session)
@@ -174,13 +171,9 @@ impl OwnerCall for PollRecords {
         Ok(self.poll.run(here, writer, max_records).await?.into())
     }
 
-    fn without_recipient(
-        &self,
-        error: sessions::Error,
-        call: &Call<'_>,
-    ) -> Result<Payload, CallError> {
+    fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {
         self.poll
-            .without_session(error, call)
+            .without_session(problem, call)
             .map(|()| no_records())
     }
 
@@ -279,7 +272,7 @@ async fn seek_named(request: &mut RequestContext, target: SeekTarget) -> Result<
     if is_for_all {
         seek.arguments = seek_in(await_partitions(request).await?);
     }
-    request.send_admitted(&seek).await?;
+    request.send(&mut request.call(), &seek).await?;
     Ok(Reply::no_content())
 }
 
@@ -290,14 +283,14 @@ async fn await_partitions(request: &mut RequestContext) -> Result<Partitions, Pr
         to: ToInstance::in_path(request)?,
         arguments: GetSubscription,
     };
-    let has_topics = request.send_admitted(&subscription).await?["topics"] != json!([]);
+    let has_topics = request.send(&mut request.call(), &subscription).await?["topics"] != json!([]);
     let assignment = Addressed {
         to: subscription.to,
         arguments: GetAssignment,
     };
     let until = Deadline::after(ASSIGNMENT_TIMEOUT);
     loop {
-        let held = request.send_admitted(&assignment).await?;
+        let held = request.send(&mut request.call(), &assignment).await?;
         if !held.is_empty() {
             return Ok(held);
         }
@@ -317,15 +310,12 @@ pub(super) struct SeekWhenAssigned(PartitionMap<SeekTarget>);
 
 impl OwnerCall for SeekWhenAssigned {
     const NAME: &'static str = "instance/positions";
+    const EFFECT: Effect = Effect::Write;
 
     type To = ToInstance;
     type Output = ();
 
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         if self.0.is_empty() {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use sluice_actors::{Commit, ResumeFrom, Seek};
-use sluice_cluster::operations::TargetGone;
+use sluice_calls::problem::Relocation;
 use sluice_cluster::sessions::{DeleteReason, Error, SessionLeft, compile_pattern};
 use sluice_formats::needs_schema;
 use sluice_kafka::SeekTarget;
@@ -193,20 +193,18 @@ pub(super) struct Create;
 
 impl OwnerCall for Create {
     const NAME: &'static str = "instance/create";
+    const EFFECT: Effect = Effect::Create;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Subscribe);
 
     type To = NewSession;
     type Output = ();
-
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
 
     async fn resolve(
         &mut self,
         to: &mut NewSession,
         _: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         crate::sessions::set_creator(&mut to.spec, call.caller());
         Ok(())
     }
@@ -219,7 +217,7 @@ impl OwnerCall for Create {
     }
 
     /// The session is created when it is located.
-    async fn run(&self, _: Here<'_, NewSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, _: Here<'_, NewSession>) -> Result<Self::Output, Problem> {
         Ok(())
     }
 }
@@ -258,7 +256,7 @@ impl Recipient for ToInstance {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let located = self.0.locate(node, call).await?;
         if let Located::Here(session) = &located {
             session.handle().renew();
@@ -335,20 +333,18 @@ pub(super) async fn unsubscribe(request: &mut RequestContext) -> Result<Reply, P
 
 impl OwnerCall for Subscribe {
     const NAME: &'static str = "instance/subscribe";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Subscribe);
 
     type To = ToInstance;
     type Output = ();
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut ToInstance,
         _: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         self.filter = call.caller().read_filter(Filter::default(), &self.names);
         Ok(())
     }
@@ -357,7 +353,7 @@ impl OwnerCall for Subscribe {
         RequiredRights::reading(&self.names, &self.filter)
     }
 
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let session = here.target;
         match &self.selector {
             Some(_) if is_assigned(session) => Err(illegal_state(EXCLUSIVE).into()),
@@ -370,7 +366,7 @@ impl OwnerCall for Subscribe {
 async fn select(
     here: Here<'_, ToInstance>,
     selector: Option<TopicSelector>,
-) -> Result<(), CallError> {
+) -> Result<(), Problem> {
     let ownership = &here.node.ownership;
     let session = here.target;
     let deadline = here.call.deadline();
@@ -386,7 +382,7 @@ async fn select(
 }
 
 /// Commits as Java's consumer does. If that fails, the last response is repeated.
-async fn commit_before_change(session: &LocalSession, deadline: Deadline) -> Result<(), CallError> {
+async fn commit_before_change(session: &LocalSession, deadline: Deadline) -> Result<(), Problem> {
     let handle = session.handle();
     if handle.spec().auto_commit && !handle.assignment().await?.assignment.is_empty() {
         let _ = handle.commit(Commit::Delivered, deadline).await;
@@ -405,15 +401,12 @@ pub(super) struct GetSubscription;
 
 impl OwnerCall for GetSubscription {
     const NAME: &'static str = "instance/subscription";
+    const EFFECT: Effect = Effect::Read;
 
     type To = ToInstance;
     type Output = Value;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let session = here.target;
         let spec = session.handle().spec();
         let mut response = match &spec.options.selector {
@@ -469,20 +462,17 @@ pub(super) async fn assign(request: &mut RequestContext) -> Result<Reply, Proble
 
 impl OwnerCall for Assign {
     const NAME: &'static str = "instance/assign";
+    const EFFECT: Effect = Effect::Write;
 
     type To = ToInstance;
     type Output = ();
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut ToInstance,
         _: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         let topics: Vec<_> = self.partitions.topics().keys().cloned().collect();
         self.filter = call.caller().read_filter(Filter::default(), &topics);
         Ok(())
@@ -492,7 +482,7 @@ impl OwnerCall for Assign {
         RequiredRights::reading(self.partitions.topics().keys(), &self.filter)
     }
 
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let session = here.target;
         let handle = session.handle();
         let deadline = here.call.deadline();
@@ -516,8 +506,7 @@ impl OwnerCall for Assign {
                 .ownership
                 .resubscribe(session, spec, deadline)
                 .await?;
-            let gone = TargetGone::SessionLeft(SessionLeft::Ended);
-            return Err(CallError::TargetGone(gone));
+            return Err(Relocation::SessionLeft(SessionLeft::Ended).into());
         }
         let before = if is_assigned(session) {
             handle.positions(deadline).await.ok()
@@ -555,15 +544,12 @@ pub(super) struct GetAssignment;
 
 impl OwnerCall for GetAssignment {
     const NAME: &'static str = "instance/assignment";
+    const EFFECT: Effect = Effect::Read;
 
     type To = ToInstance;
     type Output = Partitions;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         Ok(here.target.handle().assignment().await?.assignment)
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
+use sluice_calls::problem::record_problem;
 use sluice_formats::{SchemaId, needs_schema};
-use sluice_http::error::record_problem;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::{
     Error as KafkaError, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,

@@ -11,6 +11,7 @@ operation! {
     ///
     /// This does not renew the session.
     ASSIGNMENT: GET "/api/consumers/{id}/assignment" => serve_routed(assignment),
+    call: GetAssignment,
     errors: READ_ERRORS,
     openapi: {
         operation_id = "assignment",
@@ -37,15 +38,12 @@ pub(super) struct GetAssignment;
 
 impl OwnerCall for GetAssignment {
     const NAME: &'static str = "session/assignment";
+    const EFFECT: Effect = Effect::Read;
 
     type To = ToSession;
     type Output = AssignmentResponse;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         Ok(response(here.target.handle().assignment().await?))
     }
 }
@@ -57,7 +55,7 @@ operation! {
     /// are none, by its `auto_offset_reset`. To go back to the assignment of the group, replace its
     /// subscription.
     ASSIGN: PUT "/api/consumers/{id}/assignment" => serve_routed(assign),
-    effect: Write,
+    call: Assign,
     audit: Assign,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, PartitionNotFound, NoCommittedOffset, OffsetOutOfRange,
@@ -95,20 +93,17 @@ async fn assign(request: &mut RequestContext) -> Result<Reply, Problem> {
 
 impl OwnerCall for Assign {
     const NAME: &'static str = "session/assign";
+    const EFFECT: Effect = Effect::Write;
 
     type To = ToSession;
     type Output = AssignmentResponse;
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut ToSession,
         _: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         let topics: Vec<_> = self.partitions.topics().keys().cloned().collect();
         self.filter = call.caller().read_filter(Filter::default(), &topics);
         Ok(())
@@ -119,7 +114,7 @@ impl OwnerCall for Assign {
         RequiredRights::reading(self.partitions.topics().keys(), &self.filter)
     }
 
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target.handle();
         // The session keeps the filter that it got for the topics of its subscribe.
         let current = session.spec();

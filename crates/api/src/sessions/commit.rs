@@ -19,9 +19,8 @@ operation! {
     /// Partitions that the session has lost, or whose topic was deleted, are not committed. If that is so
     /// for all partitions of `offsets` or `cursor`, the response is 409 `partition_not_assigned`.
     COMMIT: POST "/api/consumers/{id}/commit" => serve_routed(commit),
-    effect: Write,
+    call: CommitOffsets,
     audit: Commit,
-    when_busy: Acknowledge,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         PartitionNotAssigned, PartitionNotFound, GroupHasMembers, InconsistentGroupProtocol,
         GroupJoinRefused, RebalanceInProgress, OutcomeUnknown,
@@ -76,15 +75,13 @@ pub(super) struct CommitOffsets(Commit);
 
 impl OwnerCall for CommitOffsets {
     const NAME: &'static str = "session/commit";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Acknowledge;
 
     type To = ToSession;
     type Output = CommitResponse;
 
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
-
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target.handle();
         let committed = match session.commit(self.0.clone(), here.call.deadline()).await {
             Err(SessionError::InvalidCursor(fault)) => {

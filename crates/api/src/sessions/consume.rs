@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use sluice_api_types::sessions::{ConsumeRequest, ConsumeResponse};
-use sluice_cluster::operations::Addressed;
+use sluice_calls::Addressed;
 use sluice_cluster::sessions::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
@@ -26,9 +26,8 @@ operation! {
     /// A session has one poll at a time: a newer poll ends the older one with 409 `superseded`.
     /// If a client stops reading a response, its connection is closed after 5 to 20 s.
     CONSUME: POST "/api/consumers/{id}/consume" => serve_routed(consume),
-    effect: Poll,
+    call: Consume,
     audit: Consume,
-    when_busy: Refuse(Poll),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, InconsistentGroupProtocol, GroupJoinRefused, Superseded, OffsetOutOfRange,
         SchemaRegistryUnavailable, PartitionNotFound, GroupHasMembers, RebalanceInProgress,
@@ -61,13 +60,11 @@ pub(super) struct Polled {
 
 impl OwnerCall for Consume {
     const NAME: &'static str = "session/consume";
+    const EFFECT: Effect = Effect::Poll;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Poll);
 
     type To = ToSession;
     type Output = Option<Polled>;
-
-    fn effect(&self) -> Effect {
-        Effect::Poll
-    }
 
     fn time_limit(&self) -> TimeLimit {
         self.poll.time_limit()
@@ -77,7 +74,7 @@ impl OwnerCall for Consume {
         Work::Continued
     }
 
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let writer = Arc::new(RecordsWriter(self.headers_format));
         let mut response = self.poll.run(here, writer, self.max_records).await?;
         Ok(Some(Polled {
@@ -87,8 +84,12 @@ impl OwnerCall for Consume {
         }))
     }
 
-    fn without_recipient(&self, error: Error, call: &Call<'_>) -> Result<Self::Output, CallError> {
-        self.poll.without_session(error, call).map(|()| None)
+    fn without_recipient(
+        &self,
+        problem: Problem,
+        call: &Call<'_>,
+    ) -> Result<Self::Output, Problem> {
+        self.poll.without_session(problem, call).map(|()| None)
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
@@ -132,7 +133,7 @@ pub(super) async fn poll_session(
     consume: &Addressed<Consume>,
 ) -> Result<Polled, Problem> {
     call.times.set_limit(consume.arguments.time_limit());
-    if let Some(polled) = request.send_call(&mut call, consume).await? {
+    if let Some(polled) = request.send(&mut call, consume).await? {
         return Ok(polled);
     }
     let state = request.state();

@@ -49,9 +49,8 @@ operation! {
     /// names it with all three parameters. If that happens repeatedly, the alert `crash_loop` shows
     /// the record to operators.
     DELETE: DELETE "/api/consumers/{id}" => serve_routed(delete_for_reason),
-    effect: Delete,
+    call: Delete,
     audit: Delete,
-    when_busy: Serve,
     response_type: Other,
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
     query: DeleteQuery,
@@ -73,27 +72,26 @@ pub(crate) async fn delete(
     session: SessionToDelete,
     reason: DeleteReason,
 ) -> Result<Reply, Problem> {
-    match request.call_owner(session, Delete(reason)).await {
+    let delete = request.admit_call(session, Delete(reason)).await?;
+    let mut call = request.call();
+    match request.send(&mut call, &delete).await {
         // An attempt whose response was lost has deleted it.
-        Err(problem)
-            if problem.code == Code::ConsumerNotFound && request.routed().may_be_applied => {}
+        Err(problem) if problem.code == Code::ConsumerNotFound && call.routed.may_be_applied => {}
         deleted => deleted?,
     }
     Ok(Reply::no_content())
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Delete(DeleteReason);
+pub(crate) struct Delete(DeleteReason);
 
 impl OwnerCall for Delete {
     const NAME: &'static str = "session/delete";
+    const EFFECT: Effect = Effect::Delete;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Serve;
 
     type To = SessionToDelete;
     type Output = ();
-
-    fn effect(&self) -> Effect {
-        Effect::Delete
-    }
 
     fn required_rights<'a>(&'a self, to: &'a SessionToDelete) -> RequiredRights<'a> {
         let admin = match to {
@@ -106,7 +104,7 @@ impl OwnerCall for Delete {
         }
     }
 
-    async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, Problem> {
         // The session may have changed its topics since the entry node has checked it.
         if matches!(here.to, SessionToDelete::OfTeam(_))
             && !team_sees(here.call.caller(), &RecentSession::of(here.target))
@@ -125,6 +123,7 @@ operation! {
     ///
     /// This does not renew the session.
     DESCRIBE: GET "/api/consumers/{id}" => serve_routed(describe),
+    call: Describe,
     errors: READ_ERRORS,
     openapi: {
         operation_id = "describe",
@@ -144,15 +143,12 @@ pub(super) struct Describe;
 
 impl OwnerCall for Describe {
     const NAME: &'static str = "session/describe";
+    const EFFECT: Effect = Effect::Read;
 
     type To = SessionEntry;
     type Output = Payload;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, SessionEntry>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, SessionEntry>) -> Result<Self::Output, Problem> {
         let ownership = &here.node.ownership;
         let describing = ownership.describe_session(here.target.clone(), here.call.deadline());
         Ok(json_payload(&response(describing.await?))?)

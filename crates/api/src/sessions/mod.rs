@@ -29,7 +29,7 @@ mod subscription;
 mod tests;
 
 use crate::prelude::*;
-pub(crate) use description::delete;
+pub(crate) use description::{Delete, delete};
 pub(crate) use poll::Poll;
 pub(crate) use recipients::{NewSession, SessionToDelete, ToSession};
 pub(crate) use subscribe::set_creator;
@@ -54,16 +54,16 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 };
 
 pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
-    PeerRoute::call::<subscribe::Subscribe>(WhenBusy::Refuse(Activity::Subscribe)),
-    PeerRoute::call::<subscription::Resubscribe>(WhenBusy::Refuse(Activity::Subscribe)),
-    PeerRoute::call::<consume::Consume>(WhenBusy::Refuse(Activity::Poll)),
-    PeerRoute::call::<commit::CommitOffsets>(WhenBusy::Acknowledge),
-    PeerRoute::call::<seek::SeekInput>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<seek::Position>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<assignment::GetAssignment>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<assignment::Assign>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<description::Describe>(WhenBusy::Refuse(Activity::Other)),
-    PeerRoute::call::<description::Delete>(WhenBusy::Serve),
+    PeerRoute::call::<subscribe::Subscribe>(),
+    PeerRoute::call::<subscription::Resubscribe>(),
+    PeerRoute::call::<consume::Consume>(),
+    PeerRoute::call::<commit::CommitOffsets>(),
+    PeerRoute::call::<seek::SeekInput>(),
+    PeerRoute::call::<seek::Position>(),
+    PeerRoute::call::<assignment::GetAssignment>(),
+    PeerRoute::call::<assignment::Assign>(),
+    PeerRoute::call::<description::Describe>(),
+    PeerRoute::call::<description::Delete>(),
 ];
 
 /// The errors of requests for an existing session.

@@ -39,7 +39,7 @@ impl Poll {
         here: Here<'_, ToSession>,
         writer: Arc<dyn ResponseWriter>,
         max_records: NonZeroU32,
-    ) -> Result<PollResponse, CallError> {
+    ) -> Result<PollResponse, Problem> {
         let call = here.call;
         let handle = here.target.handle();
         let deadline = call.deadline();
@@ -70,22 +70,18 @@ impl Poll {
         let response = handle.poll(request, deadline).await?;
         // The rules may only have been observed when another principal began to poll.
         let caller = here.node.access.update_rights(call.caller());
-        here.target.check_caller(&caller.map_err(Problem::from)?)?;
+        here.target.check_caller(&caller?)?;
         Ok(response)
     }
 
     /// Succeeds if the session had no owner for as long as the poll waited, so that the response has
     /// no records. A poll that commits gets the error instead, because nothing was committed.
-    pub(crate) fn without_session(
-        &self,
-        error: sluice_cluster::sessions::Error,
-        call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    pub(crate) fn without_session(&self, problem: Problem, call: &Call<'_>) -> Result<(), Problem> {
         let wait_end = call.times.wait_deadline.instant();
-        if !self.commit && call.routed.is_wait_over(&error, wait_end) {
+        if !self.commit && call.is_wait_over(&problem, wait_end) {
             Ok(())
         } else {
-            Err(error.into())
+            Err(problem)
         }
     }
 }

@@ -31,7 +31,7 @@ impl Recipient for ToSession {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let deadline = call.times.owner_deadline;
         let finding = node
             .ownership
@@ -59,13 +59,12 @@ impl Recipient for NewSession {
         Some(&self.id)
     }
 
-    /// Creates the session too: whether a node can have it is known only when the registry has
-    /// accepted it.
+    /// Whether a node can have the session is known only when the registry has accepted it.
     async fn locate(
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let id = self.id.clone();
         let spec = self.spec.clone();
         let from = self.resume_from.clone();
@@ -93,7 +92,7 @@ impl Recipient for SessionEntry {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         Ok(node.ownership.find_entry(&self.0, &call.routed).await?)
     }
 }
@@ -128,7 +127,7 @@ impl Recipient for SessionToDelete {
         &self,
         node: &Services,
         call: &mut Call<'_>,
-    ) -> Result<Located<Self::Target>, CallError> {
+    ) -> Result<Located<Self::Target>, Problem> {
         let routed = match self {
             Self::Own(_) => call.routed.clone(),
             Self::Any(_) | Self::OfTeam(_) => call.routed.for_operator(),

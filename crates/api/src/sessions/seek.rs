@@ -17,7 +17,7 @@ operation! {
     /// that were fetched ahead are discarded. If the session does not hold one of the partitions, the
     /// response is 409 `partition_not_assigned`.
     SEEK: POST "/api/consumers/{id}/seek" => serve_routed(seek),
-    effect: Write,
+    call: SeekInput,
     audit: Seek,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, PartitionNotFound, PartitionNotAssigned, OffsetOutOfRange,
@@ -118,15 +118,12 @@ async fn seek(request: &mut RequestContext) -> Result<Reply, Problem> {
 
 impl OwnerCall for SeekInput {
     const NAME: &'static str = "session/seek";
+    const EFFECT: Effect = Effect::Write;
 
     type To = ToSession;
     type Output = SeekResponse;
 
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
-
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target.handle();
         let sought = session
             .seek(self.seek.clone(), here.call.deadline())
@@ -150,6 +147,7 @@ impl OwnerCall for SeekInput {
 operation! {
     /// Returns the next offset that a poll will return, for every partition of the session.
     POSITION: GET "/api/consumers/{id}/position" => serve_routed(position),
+    call: Position,
     errors: READ_ERRORS,
     openapi: {
         operation_id = "position",
@@ -169,15 +167,12 @@ pub(super) struct Position;
 
 impl OwnerCall for Position {
     const NAME: &'static str = "session/position";
+    const EFFECT: Effect = Effect::Read;
 
     type To = ToSession;
     type Output = PositionResponse;
 
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let positions = here.target.handle().positions(here.call.deadline()).await?;
         Ok(PositionResponse {
             offsets: ApiOffsets(positions.offsets),

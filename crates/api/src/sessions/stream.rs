@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{Stream, stream};
 use sluice_api_types::sessions::StreamQuery;
-use sluice_cluster::operations::Addressed;
+use sluice_calls::Addressed;
 use sluice_kafka::Cursor;
 use sluice_types::CreationStamp;
 use tokio::time::{Instant, sleep_until};

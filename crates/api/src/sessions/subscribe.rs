@@ -25,9 +25,8 @@ operation! {
     /// those assigned so far. Reading starts at the committed offsets, even in an existing session.
     /// With `after`, an existing session continues after that cursor.
     SUBSCRIBE: POST "/api/consumers/subscribe" => serve_routed(subscribe),
-    effect: Read,
+    call: Subscribe,
     audit: Subscribe,
-    when_busy: Refuse(Subscribe),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, GroupJoinRefused,
         NoCommittedOffset, SchemaRegistryNotConfigured, TooManySessions, SessionLimitReached,
@@ -176,20 +175,18 @@ pub(super) struct Subscribe;
 
 impl OwnerCall for Subscribe {
     const NAME: &'static str = "session/subscribe";
+    const EFFECT: Effect = Effect::Create;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Subscribe);
 
     type To = NewSession;
     type Output = SubscribeResponse;
-
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
 
     async fn resolve(
         &mut self,
         to: &mut NewSession,
         node: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         Span::current().record("group", to.spec.group_id.as_str());
         set_creator(&mut to.spec, call.caller());
         let selecting =
@@ -203,7 +200,7 @@ impl OwnerCall for Subscribe {
         subscribe_rights(&to.spec)
     }
 
-    async fn run(&self, here: Here<'_, NewSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, NewSession>) -> Result<Self::Output, Problem> {
         let subscribed = here.target;
         let assignment = &subscribed.assignment;
         let hint = assignment

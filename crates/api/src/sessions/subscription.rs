@@ -18,9 +18,8 @@ operation! {
     /// the session keeps its partitions and cursors in the topics that stay. A manually assigned session
     /// becomes a subscribed one. The same subscription again changes nothing.
     RESUBSCRIBE: PUT "/api/consumers/{id}/subscription" => serve_routed(resubscribe),
-    effect: Write,
+    call: Resubscribe,
     audit: Subscribe,
-    when_busy: Refuse(Subscribe),
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, RebalanceInProgress, OutcomeUnknown, UpgradeInProgress,
     ]],
@@ -57,20 +56,18 @@ async fn resubscribe(request: &mut RequestContext) -> Result<Reply, Problem> {
 
 impl OwnerCall for Resubscribe {
     const NAME: &'static str = "session/subscription";
+    const EFFECT: Effect = Effect::Write;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Subscribe);
 
     type To = ToSession;
     type Output = SubscriptionResponse;
-
-    fn effect(&self) -> Effect {
-        Effect::Write
-    }
 
     async fn resolve(
         &mut self,
         _: &mut ToSession,
         _: &Services,
         call: &Call<'_>,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), Problem> {
         self.filter = call.caller().read_filter(Filter::default(), &self.topics);
         Ok(())
     }
@@ -79,7 +76,7 @@ impl OwnerCall for Resubscribe {
         RequiredRights::reading(&self.topics, &self.filter)
     }
 
-    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, CallError> {
+    async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let ownership = &here.node.ownership;
         let session = here.target;
         let deadline = here.call.deadline();

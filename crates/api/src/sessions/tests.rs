@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use sluice_actors::{Commit, Seek};
 use sluice_api_types::sessions::AssignRequest;
+use sluice_calls::problem::{Code, Problem};
 use sluice_formats::HeadersFormat;
-use sluice_http::error::{Code, Problem};
 use sluice_http::input::test_inputs::{
     any_json, assert_hundred_errors, assert_parsed_or_refused, error_fields, object_with,
 };

@@ -24,9 +24,9 @@ use super::owning::{Owned, QueueGauges};
 use super::preparation::Preparations;
 use super::rights::ViewCheck;
 use super::{Error, QueueAccess, RunningQueue};
+use crate::Located;
 use crate::NodeIdentity;
-use crate::operations::{AckOnDelivery, CallError, Located};
-use crate::sessions::{self, Owner, RoutedRequest};
+use crate::sessions::{Owner, RoutedRequest};
 
 /// The maximum time between two checks while a request waits for an owner.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -154,7 +154,7 @@ impl ClusterQueues {
     }
 
     /// A partition counts as stalled after two intervals of measurement.
-    pub(crate) fn without_short_stall(&self, mut status: QueueStatus) -> QueueStatus {
+    pub fn without_short_stall(&self, mut status: QueueStatus) -> QueueStatus {
         let is_long = |ms: &u64| Duration::from_millis(*ms) >= 2 * self.0.lag_interval;
         status.figures.stalled_ms = status.figures.stalled_ms.filter(is_long);
         status
@@ -188,7 +188,7 @@ impl ClusterQueues {
 
     /// Returns a queue if this node knows at least this revision of it, or else after a linearizable
     /// read.
-    pub(crate) async fn lookup_from(
+    pub async fn lookup_from(
         &self,
         name: &QueueName,
         least: QueueRevision,
@@ -239,14 +239,14 @@ impl ClusterQueues {
     /// `None` if a linearizable read has confirmed that there is no such queue.
     ///
     /// # Errors
-    /// [`CallError::Queue`] if this node cannot open the queue, or no majority can tell whether it exists.
-    /// [`CallError::Session`] if the request was forwarded to a node that is not the owner, or at the deadline.
+    /// If this node cannot open the queue, no majority can tell whether it exists, or the request was
+    /// forwarded to a node that is not the owner. [`Error::OwnerUnavailable`] at the deadline.
     pub async fn locate(
         &self,
         name: &QueueName,
         deadline: Deadline,
         request: &RoutedRequest,
-    ) -> Result<Option<Located<RunningQueue>>, CallError> {
+    ) -> Result<Option<Located<RunningQueue>>, Error> {
         let this = &*self.0;
         let mut changes = self.0.owned.changes.subscribe();
         loop {
@@ -263,7 +263,7 @@ impl ClusterQueues {
                     None => this.owned.wants_check.notify_one(),
                 },
                 _ if request.is_forwarded() => {
-                    return Err(sessions::Error::Misdirected { epoch: None }.into());
+                    return Err(Error::Misdirected);
                 }
                 Some(node) => {
                     if let Some(address) = request.reachable_address(&node, &this.registry) {
@@ -285,12 +285,12 @@ impl ClusterQueues {
                     | sluice_queues::Error::NeedsRecovery(_)
                     | sluice_queues::Error::Kafka(KafkaError::AccessDenied(_))),
                 ) => {
-                    return Err(Error::Queue(error).into());
+                    return Err(Error::Queue(error));
                 }
                 Some(error @ sluice_queues::Error::Kafka(_)) if is_late => {
-                    return Err(Error::Queue(error).into());
+                    return Err(Error::Queue(error));
                 }
-                _ if is_late => return Err(sessions::Error::OwnerUnavailable.into()),
+                _ if is_late => return Err(Error::OwnerUnavailable),
                 _ => drop(
                     timeout_at(
                         deadline.instant().min(Instant::now() + RECHECK_INTERVAL),
@@ -397,15 +397,5 @@ impl QueueResponse {
         self.received.drop_records();
         self.received.set_may_arrive(true);
         self.held = vec![self.budget.hold(held.bytes()), held];
-    }
-}
-
-impl AckOnDelivery for QueueResponse {
-    fn ack(self: Box<Self>) {
-        self.received.set_sent();
-    }
-
-    fn cancel(mut self: Box<Self>) {
-        self.received.set_may_arrive(false);
     }
 }

@@ -351,7 +351,7 @@ impl ClusterQueues {
     }
 
     /// Changes a configuration in the registry only. Returns `None` if another change came first.
-    pub(crate) async fn replace_spec(
+    pub async fn replace_spec(
         &self,
         name: &QueueName,
         known: &KnownQueue,

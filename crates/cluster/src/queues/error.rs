@@ -33,6 +33,12 @@ pub enum Error {
     /// The cluster has as many queues as it can have, or the principal as many as its share.
     #[error("there are too many queues")]
     TooManyQueues,
+    /// The queue had no owner that runs it before the deadline.
+    #[error("the queue is being opened or moved")]
+    OwnerUnavailable,
+    /// Another node forwarded the request to this one, but this node is not the owner.
+    #[error("the queue does not run on this node")]
+    Misdirected,
     /// The registry has no quorum. Nothing has changed.
     #[error("the registry has no quorum")]
     NoQuorum,

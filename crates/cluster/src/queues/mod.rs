@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   cluster_queues.rs  finds queues and their owners, and receives messages
+//!   finish.rs          applies the actions of workers and pushers to messages
 //!   owning.rs          opens and stops this node's queues
 //!   running.rs         applies their configurations
 //!   owner_change.rs    an operator's move of a queue to another node
@@ -17,6 +18,7 @@
 mod cluster_queues;
 mod definition;
 mod error;
+mod finish;
 mod lost;
 mod owner_change;
 mod owning;
@@ -27,6 +29,7 @@ mod running;
 pub use cluster_queues::{ClusterQueues, KnownQueue, QueueResponse, Receive};
 pub use definition::QueueTemplate;
 pub use error::Error;
+pub use finish::{Actions, Finish, FinishQuery, QueueAddress};
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery, StorageFactory};
 pub use rights::{QueueAccess, configure_rights, push_rights};

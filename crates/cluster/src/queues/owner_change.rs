@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{ClusterQueues, Error};
 use crate::NodeHealth;
-use crate::operations::{PeerCall, Peers};
+use crate::peers::{PeerCall, Peers};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -22,7 +22,7 @@ use tracing::Instrument;
 
 use super::{ClusterQueues, RunningQueue};
 use crate::ClusterClock;
-use crate::operations::{PeerCall, Peers, ask_living_nodes};
+use crate::peers::{PeerCall, Peers, ask_living_nodes};
 
 /// How often the queues are checked without a change of the registry.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -151,7 +151,7 @@ impl ClusterQueues {
 
     /// Runs work that locks a queue on the queues' own threads, so that the caller's thread does not
     /// wait for the lock. Dropping the future cancels the work.
-    pub(crate) async fn on_queue_thread<T: Send + 'static>(
+    pub async fn on_queue_thread<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, JoinError> {

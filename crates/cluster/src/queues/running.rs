@@ -66,7 +66,7 @@ impl Revisions {
     ///
     /// # Errors
     /// Those of the request, [`Error::TopicAdded`] before it has begun, and [`Error::Closed`] later.
-    pub(crate) async fn run_authorized<T>(
+    pub async fn run_authorized<T>(
         &self,
         authorized: QueueRevision,
         request: impl Future<Output = Result<T, Error>>,

@@ -2,10 +2,10 @@
 
 use sluice_access_rules::{AccessDenied, SessionAccessError};
 use sluice_actors::SessionError;
-use sluice_types::{Epoch, PrincipalName};
+use sluice_types::{Epoch, GroupId, PrincipalName};
 
 use super::Owner;
-use crate::operations::Located;
+use crate::Located;
 
 /// The reason why a session could not be used, created or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +34,9 @@ pub enum Error {
     /// The id belongs to a session with another specification.
     #[error("this consumer id is in use with another specification")]
     ConsumerExists,
+    /// A queue uses the group, and would overwrite the session's offsets.
+    #[error("the group {0} is that of a queue")]
+    GroupIsQueue(GroupId),
     /// The session had no running owner before the deadline, because it is restarted or moved.
     #[error("the consumer is being restarted or moved")]
     OwnerUnavailable,

@@ -70,8 +70,8 @@ pub use topic_selection::compile_pattern;
 
 use sluice_access_rules::needed_rights;
 
+use crate::Located;
 use crate::identity::NodeIdentity;
-use crate::operations::Located;
 
 /// How long a shutdown waits for deletions and handovers that are in progress.
 const FINISH_TASKS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -154,7 +154,7 @@ impl<H: SessionHost> Ownership<H> {
         let _ = self.core.observer.set(observer);
     }
 
-    pub(crate) fn observe(&self, session: &LocalSession<H>, change: SessionChange<'_>) {
+    pub fn observe(&self, session: &LocalSession<H>, change: SessionChange<'_>) {
         self.core.observe(&session.session, change);
     }
 

@@ -8,7 +8,7 @@ use sluice_types::{NodeId, NodeName};
 
 use super::host::SessionHost;
 use super::{Error, Owner, Ownership, RoutedRequest};
-use crate::operations::Located;
+use crate::Located;
 
 /// The maximum time between two checks while a request waits.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -117,7 +117,7 @@ impl<H: SessionHost> Ownership<H> {
     }
 
     /// Returns whether the leader gets the heartbeats of this node and of another one.
-    pub(crate) fn is_alive_with(&self, other: &NodeId) -> bool {
+    pub fn is_alive_with(&self, other: &NodeId) -> bool {
         let known = self.core.registry.node(&other.name);
         let is_alive = known.is_some_and(|it| it.id == *other && it.state != NodeState::Dead);
         is_alive && !self.core.identity.remaining_lease().is_zero()

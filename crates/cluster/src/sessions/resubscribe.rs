@@ -33,7 +33,7 @@ use super::{
     LocalHost, LocalSession, Ownership, RoutedRequest, SubscribeDeadlines, SubscribeResult,
     new_topics,
 };
-use crate::operations::Located;
+use crate::Located;
 
 /// How long each of the steps may take.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);

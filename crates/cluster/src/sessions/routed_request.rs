@@ -11,8 +11,6 @@ use sluice_types::{Epoch, Limit, NodeId, NodeName};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Error;
-
 /// How long a request avoids a node that could not be reached, unless the registry reports a change
 /// before.
 const AVOID_DURATION: Duration = Duration::from_millis(250);
@@ -69,7 +67,8 @@ impl RequestWatch {
     }
 }
 
-/// The state of a request while it is routed to the owner of its session.
+/// The attempts of one call. Each call gets a clone of that of its request, so read `may_be_applied`
+/// from the call.
 #[derive(Clone, Debug)]
 pub struct RoutedRequest {
     caller: Caller,
@@ -151,14 +150,9 @@ impl RoutedRequest {
         self.avoided.push((node, Instant::now() + AVOID_DURATION));
     }
 
-    /// Returns whether a poll that found no session returns without records: because it has
-    /// waited until `wait_end`, or because this node stops while the poll waits at another one.
-    pub fn is_wait_over(&self, error: &Error, wait_end: Instant) -> bool {
-        match error {
-            Error::OwnerUnavailable => Instant::now() >= wait_end,
-            Error::ShuttingDown => !self.avoided.is_empty(),
-            _ => false,
-        }
+    /// Returns whether another node has failed to serve the request.
+    pub fn has_failed_attempt(&self) -> bool {
+        !self.avoided.is_empty()
     }
 
     /// Records that the session that was found last did not serve the request.
@@ -167,7 +161,7 @@ impl RoutedRequest {
     }
 
     /// Records that a session was found on this node.
-    pub(crate) fn session_found(&mut self, session: SessionView) {
+    pub fn session_found(&mut self, session: SessionView) {
         self.found = Some(session);
         self.left = None;
     }

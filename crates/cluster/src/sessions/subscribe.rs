@@ -286,10 +286,9 @@ impl<H: SessionHost> SubscribeCall<H> {
     }
 
     async fn describe_topics(&self) -> Result<DescribedTopics, Error> {
-        // The queue would overwrite the group's offsets.
         let group = &self.spec.group_id;
         if self.core.registry.queue_of_group(group).is_some() {
-            return Err(sluice_kafka::Error::InconsistentProtocol.into());
+            return Err(Error::GroupIsQueue(group.clone()));
         }
         let spec = &self.spec;
         let identity = self.request.caller().kafka_identity();

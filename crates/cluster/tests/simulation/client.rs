@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use sluice_cluster::operations::Effect;
+use sluice_calls::Effect;
 use sluice_types::{
     AssignmentStrategy, ConsumerId, CreationStamp, Format, IsolationLevel, OffsetReset, SessionSpec,
 };

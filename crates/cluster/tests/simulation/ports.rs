@@ -16,16 +16,16 @@ use std::sync::{Arc, LazyLock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sluice_access::AccessControl;
-use sluice_cluster::operations::{
-    Addressed, Attempt, Call, CallError, Effect, Here, Located, OwnerCall, PeerError, PeerResponse,
-    Peers, Recipient,
+use sluice_calls::peer::{
+    Attempt, Forward, PeerError, PeerResolver, PeerResponse, PeerRoute, PeerService,
 };
+use sluice_calls::problem::Problem;
+use sluice_calls::{Addressed, Call, Effect, Here, OwnerCall, Recipient};
 use sluice_cluster::queues::StorageFactory;
 use sluice_cluster::sessions::Owner;
-use sluice_cluster::{ControlThread, NodeHealth};
+use sluice_cluster::{ControlThread, Located, NodeHealth};
 use sluice_config::{Config, Flags};
-use sluice_http::connection::usage::ConnectionUse;
-use sluice_http::peer::{PeerResolver, PeerRoute, PeerService};
+use sluice_http::connection::usage::{ConnectionUse, RequestPermit};
 use sluice_http::route::{Activity, WhenBusy};
 use sluice_http::state::AppState;
 use sluice_queues::simulated_kafka::{Broker, Connection};
@@ -89,9 +89,7 @@ async fn run(number: usize, permits: u64) {
     tokio::spawn(queues.run_with_storage(state.peers.clone(), storages));
 
     let mut routes = sluice_api::PEER_ROUTES.concat();
-    routes.push(PeerRoute::call::<Forwarded>(WhenBusy::Refuse(
-        Activity::Poll,
-    )));
+    routes.push(PeerRoute::call::<Forwarded>());
     let service = PeerService::new(&state, routes.into_iter());
     let (peer_connections, mut accepted) = mpsc::channel(64);
     let ports = Ports {
@@ -106,9 +104,8 @@ async fn run(number: usize, permits: u64) {
         let service = Rc::clone(&service);
         spawn_local(async move {
             if let Some(connection) = state.peer_server.accept(stream).await {
-                service
-                    .serve_stream(connection, Some(usage), pending())
-                    .await;
+                let new_permit = || RequestPermit::new(Some(usage.clone()));
+                service.serve(connection, new_permit, pending()).await;
             }
         });
     }
@@ -169,7 +166,7 @@ pub(crate) async fn forward(
     let state = state(entry);
     match state.peers.forward(call, &addressed, attempt).await {
         Ok(PeerResponse::Served(Ok(response))) => Ok(response),
-        Ok(PeerResponse::Served(Err(error))) => panic!("a forwarded request is refused: {error}"),
+        Ok(PeerResponse::Served(Err(error))) => panic!("a forwarded request is refused: {error:?}"),
         Ok(PeerResponse::Misdirected(epoch)) => Ok(Err(Failure::Misdirected(epoch))),
         Err(PeerError::Unreachable(_)) => Err(ConnectionError::Refused),
         Err(_) => Err(ConnectionError::Reset),
@@ -184,7 +181,7 @@ impl Recipient for ToNode {
     type Node = Services;
     type Target = ();
 
-    async fn locate(&self, _: &Services, _: &mut Call<'_>) -> Result<Located<()>, CallError> {
+    async fn locate(&self, _: &Services, _: &mut Call<'_>) -> Result<Located<()>, Problem> {
         Ok(Located::Here(()))
     }
 }
@@ -198,6 +195,8 @@ struct Forwarded {
 
 impl OwnerCall for Forwarded {
     const NAME: &'static str = "simulation/forwarded";
+    const EFFECT: Effect = Effect::WriteOnce;
+    const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Poll);
 
     type To = ToNode;
     type Output = Response;
@@ -206,7 +205,7 @@ impl OwnerCall for Forwarded {
         self.request.effect
     }
 
-    async fn run(&self, here: Here<'_, ToNode>) -> Result<Response, CallError> {
+    async fn run(&self, here: Here<'_, ToNode>) -> Result<Response, Problem> {
         let node = network().nodes[&here.to.0].clone();
         let elapsed = here.call.times.received_at.elapsed();
         Ok(serve(&node, self.request.clone(), Some(self.entry), elapsed).await)

@@ -8,11 +8,13 @@ use futures::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::Caller;
-use sluice_actors::{ResumeFrom, SessionError};
-use sluice_cluster::operations::{
-    Addressed, Applied, Attempt, Call, CallError, CodedError, Effect, Here, Links, Located,
-    OwnerCall, PeerCall, PeerError, PeerResponse, Peers, Recipient, RequestTimes, TimeLimit, route,
+use sluice_actors::ResumeFrom;
+use sluice_calls::peer::{Attempt, Forward, Links, PeerError, PeerResponse};
+use sluice_calls::problem::{Code, Problem, Relocation, outcome_unknown, owner_unavailable};
+use sluice_calls::{
+    Addressed, Call, Effect, Here, OwnerCall, Recipient, RequestTimes, TimeLimit, route,
 };
+use sluice_cluster::Located;
 use sluice_cluster::sessions::{DeleteReason, Error, LocalSession, Owner, RoutedRequest};
 use sluice_raft::{NodeState, RegistryHandle, SessionView};
 use sluice_types::{ConsumerId, Epoch, Limit, NodeId, SessionSpec};
@@ -74,34 +76,34 @@ pub(crate) enum Failure {
 
 pub(crate) type Response = Result<i64, Failure>;
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        use sluice_kafka::Error::{KafkaTimeout, LimitReached, OutcomeUnknown};
-        match error {
-            Error::ConsumerNotFound => Self::NotFound,
-            Error::Misdirected { epoch } => Self::Misdirected(epoch),
-            Error::ShuttingDown => Self::Misdirected(None),
-            Error::NoQuorum | Error::Session(SessionError::NoQuorum) => Self::NoQuorum,
-            Error::Session(SessionError::Kafka(OutcomeUnknown(_))) => Self::OutcomeUnknown,
-            Error::OwnerUnavailable
-            | Error::Session(
-                SessionError::Kafka(KafkaTimeout | LimitReached(Limit::NewSessions))
-                | SessionError::HandoverInProgress,
-            ) => Self::Unavailable,
-            error => panic!("no request may end with {error:?}"),
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        if let Some(Relocation::Misdirected(epoch)) = problem.relocation {
+            return Self::Misdirected(epoch);
+        }
+        match problem.code {
+            Code::ConsumerNotFound => Self::NotFound,
+            Code::ShuttingDown => Self::Misdirected(None),
+            Code::NoQuorum => Self::NoQuorum,
+            Code::OutcomeUnknown => Self::OutcomeUnknown,
+            Code::OwnerUnavailable if problem.detail.contains("cannot reach") => Self::LinkBroken,
+            Code::OwnerUnavailable | Code::KafkaTimeout => Self::Unavailable,
+            _ if problem == Limit::NewSessions.into() => Self::Unavailable,
+            _ => panic!("no request may end with {problem:?}"),
         }
     }
 }
 
 impl Failure {
-    fn applied(self) -> Applied {
-        match self {
-            Self::NotFound => Applied::Refused,
-            Self::Misdirected(_) => Applied::NotHere,
-            Self::NoQuorum => Applied::CutOff,
-            Self::Unavailable | Self::LinkBroken => Applied::No,
-            Self::OutcomeUnknown => Applied::Unknown,
-        }
+    /// Returns what the entry node gets from an owner whose request has ended like this.
+    fn into_response<T>(self) -> PeerResponse<T> {
+        PeerResponse::Served(Err(match self {
+            Self::Misdirected(epoch) => return PeerResponse::Misdirected(epoch),
+            Self::NotFound => Error::ConsumerNotFound.into(),
+            Self::NoQuorum => Error::NoQuorum.into(),
+            Self::Unavailable | Self::LinkBroken => owner_unavailable(),
+            Self::OutcomeUnknown => outcome_unknown(),
+        }))
     }
 }
 
@@ -146,30 +148,17 @@ pub(crate) async fn serve(
     if let Some(from) = from {
         call.routed = RoutedRequest::from_other_node(Caller::UNRESTRICTED, name(from));
     }
-    let response = match route_call(node, &request, &mut call).await {
-        Ok(output) => Ok(output),
-        Err(CallError::Session(error)) => Err(error.into()),
-        Err(CallError::Coded(error)) => Err(serde_json::from_str(&error.code).unwrap()),
-        Err(CallError::LinkBroken(_)) => Err(Failure::LinkBroken),
-        Err(CallError::TimedOut) => Err(Failure::Unavailable),
-        Err(CallError::OutcomeUnknown) => Err(Failure::OutcomeUnknown),
-        Err(error) => panic!("no request may end with {error:?}"),
-    };
+    let response = route_call(node, &request, &mut call).await;
     let is_in_time = now() <= began + request.timeout + TICK || network().last_freeze >= began;
     assert!(is_in_time, "{request:?} has exceeded its deadline");
-    match response {
-        Err(failure) if call.routed.may_be_applied && failure.applied().is_temporary_refusal() => {
-            Err(Failure::OutcomeUnknown)
-        }
-        response => response,
-    }
+    response.map_err(Failure::from)
 }
 
 pub(crate) async fn route_call(
     node: &Node,
     request: &Request,
     call: &mut Call<'_>,
-) -> Result<i64, CallError> {
+) -> Result<i64, Problem> {
     let addressed = Addressed {
         to: request.clone(),
         arguments: Serve(request.effect),
@@ -191,7 +180,7 @@ impl Recipient for Request {
         Some(&self.id)
     }
 
-    async fn locate(&self, node: &Node, call: &mut Call<'_>) -> Result<Located<Target>, CallError> {
+    async fn locate(&self, node: &Node, call: &mut Call<'_>) -> Result<Located<Target>, Problem> {
         let ownership = &node.ownership;
         let id = &self.id;
         let deadline = call.deadline();
@@ -224,6 +213,7 @@ struct Serve(Effect);
 
 impl OwnerCall for Serve {
     const NAME: &'static str = "serve";
+    const EFFECT: Effect = Effect::WriteOnce;
 
     type To = Request;
     type Output = i64;
@@ -232,7 +222,7 @@ impl OwnerCall for Serve {
         self.0
     }
 
-    async fn run(&self, here: Here<'_, Request>) -> Result<i64, CallError> {
+    async fn run(&self, here: Here<'_, Request>) -> Result<i64, Problem> {
         let deadline = here.call.deadline();
         match here.target {
             Target::Subscribed(stamp) => Ok(stamp.cast_signed()),
@@ -303,16 +293,7 @@ impl PeerClient {
     }
 }
 
-impl Peers for PeerClient {
-    async fn ask<C: PeerCall>(
-        &self,
-        _: &sluice_raft::Node,
-        _: &C,
-        _: Instant,
-    ) -> Option<C::Response> {
-        unreachable!("simulated nodes send no queries")
-    }
-
+impl Forward for PeerClient {
     fn is_unreachable(&self, node: &NodeId) -> bool {
         self.links.is_broken(node)
     }
@@ -335,15 +316,7 @@ impl Peers for PeerClient {
         }
         match response {
             Ok(Ok(output)) => Ok(PeerResponse::Served(Ok(through_json(&output)))),
-            Ok(Err(Failure::Misdirected(epoch))) => Ok(PeerResponse::Misdirected(epoch)),
-            Ok(Err(failure)) => Ok(PeerResponse::Served(Err(CodedError {
-                code: serde_json::to_string(&failure).unwrap().into(),
-                detail: "".into(),
-                members: serde_json::Map::new(),
-                applied: failure.applied(),
-                cause: None,
-                is_logged: true,
-            }))),
+            Ok(Err(failure)) => Ok(failure.into_response()),
             Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
             Err(ConnectionError::Reset) => Err(PeerError::ConnectionLost("reset".to_owned())),
         }

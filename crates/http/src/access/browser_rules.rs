@@ -21,9 +21,9 @@ use actix_web::http::header::{
 };
 use sluice_config::Config;
 
-use crate::error::{Code, Problem};
 use crate::reply::Reply;
 use crate::route::{Entrance, PortKind};
+use sluice_calls::problem::{Code, Problem};
 
 /// The header that tells whether a request comes from a page of the same origin or site as its URL.
 /// Browsers send this header over HTTPS and to their own machine.

@@ -8,10 +8,10 @@ use sluice_access_rules::{Grant, RequiredRights, Rules};
 use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 
-use crate::error::{Code, Problem};
 use crate::request::context::RequestContext;
 use crate::route::{Entrance, Route};
 use crate::state::AppState;
+use sluice_calls::problem::{Code, Problem};
 
 /// What a stream was allowed when it began.
 struct StreamAccess {

@@ -1,20 +1,15 @@
 //! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
 use sluice_access::usage::RecordCounts;
-use sluice_access_rules::{Caller, RequiredRights};
+use sluice_access_rules::RequiredRights;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, TopicTail};
 use sluice_runtime::{Deadline, Reservation};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, ReadFilter, TopicName};
 
-use crate::error::Problem;
 use crate::request::context::RequestContext;
-use crate::state::AppState;
-
-/// The largest body of a produce request whose caller may write to no topic. The request is refused
-/// anyway, but the error names the topic, which can be in the body.
-const MAX_REFUSED_BYTES: usize = 16 * 1024;
+use sluice_calls::problem::Problem;
 
 /// The producers of the node, for the writes of one request. All of them count in the usage of its
 /// caller and of their topic.
@@ -124,19 +119,6 @@ impl RequestContext {
     }
 }
 
-impl AppState {
-    /// Returns the size of the largest body with records that this caller can send. Callers that
-    /// may write to no topic must not use up the memory of those that may.
-    pub(crate) fn max_records_bytes(&self, caller: &Caller) -> usize {
-        let limit = self.config.limits.body_bytes;
-        if caller.can_write_any() {
-            limit
-        } else {
-            limit.min(MAX_REFUSED_BYTES)
-        }
-    }
-}
-
 fn topic_left_out() -> Problem {
     Problem::internal("a handler uses a topic that the required rights of its request leave out")
 }
@@ -152,6 +134,8 @@ mod tests {
     use super::*;
     use crate::reply::Reply;
     use crate::route::Route;
+    use crate::state::AppState;
+    use sluice_access_rules::Caller;
 
     static ROUTE: Route = Route::for_tests(Method::POST, "/", |_| {
         Box::pin(async { Ok(Reply::no_content()) })
@@ -178,20 +162,6 @@ mod tests {
         assert!(request.topic_tail(&orders, &all).is_ok() && request.producers(&invoices).is_ok());
         assert!(
             request.topic_tail(&invoices, &all).is_err() && request.producers(&orders).is_err()
-        );
-    }
-
-    #[actix_web::test]
-    async fn only_callers_that_may_write_can_send_large_bodies() {
-        let limits = ["write = [\"invoices\"]", "read = [\"*\"]"]
-            .map(|rights| Caller::for_tests("billing", rights))
-            .map(|caller| AppState::for_tests().max_records_bytes(&caller));
-        assert_eq!(
-            limits,
-            [
-                AppState::for_tests().config.limits.body_bytes,
-                MAX_REFUSED_BYTES
-            ]
         );
     }
 }

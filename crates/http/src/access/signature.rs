@@ -13,12 +13,12 @@ use sluice_runtime::work;
 use sluice_types::{Limit, PrincipalName};
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{Code, Problem};
 use crate::input::body::read_body_reserving;
 use crate::request::context::request_timeout;
-use crate::request::memory::UnverifiedBody;
 use crate::request::times::times_before_parsing;
 use crate::state::AppState;
+use sluice_calls::memory::UnverifiedBody;
+use sluice_calls::problem::{Code, Problem};
 
 /// Reads the body, checks its signature, and puts it back for the handler.
 pub(crate) async fn identify_signer(

@@ -23,6 +23,7 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::{Mutex, MutexGuard};
+use sluice_calls::peer::CallPermit;
 use sluice_config::LimitSettings;
 use sluice_runtime::{Budget, Capacity, Count, Reservation};
 use sluice_types::{Limit, PrincipalName};
@@ -212,45 +213,6 @@ impl RequestPermit {
         }
     }
 
-    /// Takes a permit when it is known who sends the request.
-    ///
-    /// # Errors
-    /// The limit that leaves none.
-    pub fn take(&self, principal: Option<&PrincipalName>) -> Result<(), Limit> {
-        let Some(connection) = &self.connection else {
-            return Ok(());
-        };
-        let mut state = connection.state();
-        if let Some(name) = principal.filter(|_| state.principal() != principal) {
-            state.client = Client::Principal(name.clone());
-        }
-        let permit = state.permits.of(principal).try_reserve(1);
-        let permit = permit.map_err(|_| Limit::RequestsInProgress)?;
-        let capacity = Capacity::of_process();
-        let mut open_files = capacity.open_files().of(principal).begin();
-        // A few requests are always served, so that clients can delete their sessions.
-        if state.files_per_request == 0 || state.permits.used() <= capacity.step() / 2 {
-            open_files.force_set(state.files_per_request);
-        } else {
-            let reserved = open_files.try_grow(state.files_per_request);
-            reserved.map_err(|_| Limit::OpenFiles)?;
-        }
-        self.open_files.set(Some(open_files));
-        state.held_permits += usize::from(self.held.set(Cell::new(Some(permit))).is_ok());
-        Ok(())
-    }
-
-    /// Returns how many more permits its port has left than this principal holds.
-    pub(crate) fn free_permits(&self, principal: Option<&PrincipalName>) -> u64 {
-        let Some(connection) = &self.connection else {
-            return u64::MAX;
-        };
-        let share = connection.state().permits.of(principal);
-        share
-            .free()
-            .saturating_sub(share.used_in_share().unwrap_or(0))
-    }
-
     /// Returns the principal in whose share the permit counts.
     pub(crate) fn principal(&self) -> Option<PrincipalName> {
         let held = self.held.get()?;
@@ -291,6 +253,42 @@ impl RequestPermit {
                 _permit: self,
             })
         })
+    }
+}
+
+impl CallPermit for RequestPermit {
+    fn take(&self, principal: Option<&PrincipalName>) -> Result<(), Limit> {
+        let Some(connection) = &self.connection else {
+            return Ok(());
+        };
+        let mut state = connection.state();
+        if let Some(name) = principal.filter(|_| state.principal() != principal) {
+            state.client = Client::Principal(name.clone());
+        }
+        let permit = state.permits.of(principal).try_reserve(1);
+        let permit = permit.map_err(|_| Limit::RequestsInProgress)?;
+        let capacity = Capacity::of_process();
+        let mut open_files = capacity.open_files().of(principal).begin();
+        // A few requests are always served, so that clients can delete their sessions.
+        if state.files_per_request == 0 || state.permits.used() <= capacity.step() / 2 {
+            open_files.force_set(state.files_per_request);
+        } else {
+            let reserved = open_files.try_grow(state.files_per_request);
+            reserved.map_err(|_| Limit::OpenFiles)?;
+        }
+        self.open_files.set(Some(open_files));
+        state.held_permits += usize::from(self.held.set(Cell::new(Some(permit))).is_ok());
+        Ok(())
+    }
+
+    fn free_permits(&self, principal: Option<&PrincipalName>) -> u64 {
+        let Some(connection) = &self.connection else {
+            return u64::MAX;
+        };
+        let share = connection.state().permits.of(principal);
+        share
+            .free()
+            .saturating_sub(share.used_in_share().unwrap_or(0))
     }
 }
 

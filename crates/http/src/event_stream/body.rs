@@ -24,9 +24,9 @@ use tracing::Span;
 use super::events::{Events, Framing};
 use super::list::Entry;
 use crate::connection::SendState;
-use crate::error::{Code, Problem};
 use crate::service::log_problem;
 use crate::state::AppState;
+use sluice_calls::problem::{Code, Problem};
 
 /// The interval of keep-alive messages. Proxies close connections that are idle for 30 to 60 s.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);

@@ -7,8 +7,8 @@ use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use sluice_streams::remove_line_breaks;
 
-use crate::error::Problem;
 use crate::reply::content_negotiation::media_type_weight;
+use sluice_calls::problem::Problem;
 
 /// The most bytes that the HTTP server gets at once. It copies them into the connection's buffer.
 const MAX_CHUNK_BYTES: usize = 32 * 1024;

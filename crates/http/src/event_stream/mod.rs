@@ -32,11 +32,12 @@ pub use events::{Events, Framing};
 use list::StreamList;
 use sluice_api_types::admin::ListedStream;
 
-use crate::error::{Code, Problem, http_status, node_excluded, shutting_down};
 use crate::reply::Reply;
+use crate::reply::http_status;
 use crate::request::context::RequestContext;
 use crate::request::query::take_parameter;
 use crate::routing::{Input, parse};
+use sluice_calls::problem::{Code, Problem, node_excluded, shutting_down};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 

@@ -11,7 +11,7 @@ use sluice_runtime::{Reservation, work};
 
 use super::json::parse;
 use crate::api_definition::Dialect;
-use crate::error::{Code, Problem};
+use sluice_calls::problem::{Code, Problem, body_too_large, truncated_body};
 
 /// How long the rest of a body that is too large is read and discarded. If the connection were
 /// closed at once, the client might not see the error response.
@@ -124,23 +124,6 @@ pub(crate) async fn discard_rest(payload: &mut Payload, limit: usize) {
     };
     // The response is the same whether the rest has arrived or not.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, rest).await;
-}
-
-pub(crate) fn body_too_large(limit: usize) -> Problem {
-    Problem::new(
-        Code::BodyTooLarge,
-        format!("The body is larger than the {limit} bytes that this request can have: send less or, if it writes records, raise limits.body_bytes."),
-    )
-    .with("limit", limit)
-}
-
-/// Returns one error for an incomplete body and for invalid chunked encoding, because the HTTP
-/// server does not say which of the two it is.
-pub(crate) fn truncated_body() -> Problem {
-    Problem::new(
-        Code::MalformedJson,
-        "The body is incomplete, or its chunked encoding is invalid: send it again.",
-    )
 }
 
 /// Refuses a body that is not declared as uncompressed JSON. `Content-Type` can be absent.

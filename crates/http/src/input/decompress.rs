@@ -9,7 +9,7 @@ use sluice_runtime::Reservation;
 use sluice_types::Limit;
 
 use super::body::body_too_large;
-use crate::error::{Code, Problem};
+use sluice_calls::problem::{Code, Problem};
 
 /// How many bytes are decompressed before the limits are checked again.
 const STEP_BYTES: u64 = 64 << 10;

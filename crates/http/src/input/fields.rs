@@ -29,8 +29,8 @@ use sluice_api_types::filter::{FILTER_NAMES, add_parameter, check_size};
 use sluice_types::Filter;
 use utoipa::ToSchema;
 
-use crate::error::{FieldError, Problem};
 use crate::openapi::Schemas;
+use sluice_calls::problem::{FieldError, Problem};
 
 /// A struct that declares a body or a query.
 pub trait RequestType: Deserr<FieldErrors> + ToSchema + 'static {}

@@ -12,7 +12,7 @@ use sluice_queues::check_delay_header;
 use sluice_types::RecordHeaders;
 
 use super::FieldErrors;
-use crate::error::{Code, Problem};
+use sluice_calls::problem::{Code, Problem};
 
 /// The beginning of serde_json's message for a number that is too large.
 const OUT_OF_RANGE: &str = "number out of range";

@@ -19,7 +19,7 @@ pub use sluice_api_types::errors::{FieldErrors, must_be};
 
 use sluice_types::TopicName;
 
-use crate::error::Problem;
+use sluice_calls::problem::Problem;
 
 /// Parses the name of a topic in a path.
 ///

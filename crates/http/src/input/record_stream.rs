@@ -11,9 +11,9 @@ use sluice_runtime::Reservation;
 use sluice_types::Limit;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::error::{Code, Problem, shutting_down};
 use crate::input::body::check_content_type;
 use crate::request::context::{RequestContext, request_timeout};
+use sluice_calls::problem::{Code, Problem, shutting_down};
 
 pub struct RecordStream {
     pub request: RequestContext,

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_json::Value;
 
-use crate::error::{Code, Problem};
+use sluice_calls::problem::{Code, Problem};
 
 /// Returns the invalid fields of a refused request.
 #[track_caller]

@@ -9,8 +9,8 @@ use utoipa::openapi::{ContentBuilder, Ref, Response, ResponseBuilder, Type};
 
 use super::{request_id_header, response_header};
 use crate::api_definition::Dialect;
-use crate::error::{Code, Problem};
 use crate::route::{Route, RouteAccess};
+use sluice_calls::problem::{Code, Problem};
 
 /// The errors that every route can return.
 const COMMON_ERRORS: &[Code] = &[

@@ -8,7 +8,8 @@ use actix_web::http::header::{HeaderMap, USER_AGENT};
 use serde_json::Value;
 
 use crate::api_definition::Dialect;
-use crate::error::{Problem, http_status};
+use crate::reply::http_status;
+use sluice_calls::problem::Problem;
 
 /// Sluice's errors, with 503 in place of 408 and 429. Other clients do not get this, because gateways
 /// take a node out of service for 503.

@@ -18,8 +18,7 @@ use actix_web::http::header::{
 };
 use bytes::Bytes;
 use serde::Serialize;
-use sluice_cluster::operations::{AckOnDelivery, Payload};
-use sluice_cluster::sessions;
+use sluice_calls::{AckOnDelivery, Payload};
 use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
 use sluice_types::PrincipalName;
@@ -27,8 +26,8 @@ use tokio::sync::mpsc::Receiver;
 
 use super::api_definition::Dialect;
 use super::connection::SendState;
-use super::error::{Code, Problem};
 use crate::event_stream::EventBody;
+use sluice_calls::problem::{Code, Problem, owner_unavailable};
 
 pub use body::Body;
 use compress::{MAX_UNCOMPRESSED_BYTES, compress};
@@ -78,6 +77,10 @@ impl ReplyAck {
             Self::NoAck(held) => drop(held),
         }
     }
+}
+
+pub fn http_status(code: Code) -> StatusCode {
+    StatusCode::from_u16(code.info().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Writes a document on the owner of a call, for its client.
@@ -284,7 +287,7 @@ impl Reply {
         self.compress(encoding, principal).await;
         if !self.check_before_sending().await {
             // The session has moved to another node in the meantime.
-            self = Self::problem(&sessions::Error::OwnerUnavailable.into(), dialect);
+            self = Self::problem(&owner_unavailable(), dialect);
             self.add_line_break();
         }
         let mut response = HttpResponse::build(self.status);

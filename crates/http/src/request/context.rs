@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
 use sluice_api_types::fields::NoFields;
-use sluice_cluster::operations::{AttachedRecords, Call, CallError, RequestTimes, TimeLimit};
+use sluice_calls::{AttachedRecords, Call, RequestTimes, TimeLimit};
 use sluice_cluster::sessions::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::Reservation;
@@ -23,12 +23,10 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use crate::api_definition::Dialect;
-use crate::error::{Code, Problem, invalid_field};
+use crate::connection::SendState;
 use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, json, parse_path_topic};
-use crate::overload::Gate;
-use crate::request::memory::BodyReservation;
 use crate::request::record::RequestDetails;
 use crate::request::times::{
     TIMEOUT_HEADER, limit_after_parsing, requested_time, times_before_parsing,
@@ -36,6 +34,9 @@ use crate::request::times::{
 use crate::route::table::parameter;
 use crate::route::{Effect, Entrance, PortKind, Route};
 use crate::state::AppState;
+use sluice_calls::memory::{BodyReservation, MAX_CONTROL_BODY_BYTES};
+use sluice_calls::overload::Gate;
+use sluice_calls::problem::{Code, Problem, invalid_field, timed_out};
 
 /// The header with the id of a request. The id stays the same when the request is forwarded.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -43,10 +44,6 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// A client that sends this header expects that a repeated request writes nothing.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-
-/// The largest body of a request that writes no records. It stays in memory as long as the request
-/// waits.
-pub(crate) const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 
 /// The input, the time limits and the routing state of one request.
 pub struct RequestContext {
@@ -59,14 +56,15 @@ pub struct RequestContext {
     /// The path without percent-encoding, if it has any.
     decoded_path: Option<String>,
     pub(crate) request_id: HeaderValue,
-    times: RequestTimes,
-    routed: RoutedRequest,
+    pub(crate) times: RequestTimes,
+    pub(crate) routed: RoutedRequest,
     pub(crate) details: RequestDetails,
     /// The memory of the body, which stands for that of the parsed input.
     body_memory: BodyReservation,
     attached_records: Option<AttachedRecords>,
     consumer_id: OnceCell<ConsumerId>,
     pub(crate) gate: Gate,
+    pub(crate) connection: Option<SendState>,
 }
 
 impl RequestContext {
@@ -97,6 +95,7 @@ impl RequestContext {
             attached_records: None,
             consumer_id: OnceCell::new(),
             gate: Gate::new(route.when_busy),
+            connection: None,
         }
     }
 
@@ -138,7 +137,7 @@ impl RequestContext {
 
     /// Returns the error for the client when the time of the request is over.
     pub(crate) fn timeout_problem(&self) -> Problem {
-        CallError::timeout(self.effect()).into()
+        timed_out(self.effect())
     }
 
     /// Returns who has sent the request.
@@ -175,12 +174,6 @@ impl RequestContext {
     /// Returns what is known of the request while it is routed.
     pub fn routed(&self) -> &RoutedRequest {
         &self.routed
-    }
-
-    /// Returns the routing state of the request to add to it, for example a node that cannot be
-    /// reached.
-    pub(crate) fn routed_mut(&mut self) -> &mut RoutedRequest {
-        &mut self.routed
     }
 
     /// Returns the full id of the caller's session that the path names.

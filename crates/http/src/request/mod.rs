@@ -3,7 +3,6 @@
 //! ```text
 //! context.rs          the request as parsers and handlers see it
 //! times.rs            the headers that set its time limits
-//! memory.rs           the memory for its body
 //! span.rs             its id (unique_id.rs), and its spans for the log and for traces
 //! query.rs            parameters that stand in for headers
 //! record.rs           records it when it has ended, with its sender (client_address.rs)
@@ -11,7 +10,6 @@
 
 mod client_address;
 pub mod context;
-pub mod memory;
 pub(crate) mod query;
 pub mod record;
 pub(crate) mod span;

@@ -20,12 +20,13 @@ use sluice_runtime::telemetry::RecentLines;
 use sluice_types::{ConsumerId, GroupId, NodeName, QueueName, TopicName};
 use tokio::time::Instant;
 
-use crate::error::{Code, http_status};
 use crate::reply::Reply;
+use crate::reply::http_status;
 use crate::request::client_address::TrustedProxies;
 use crate::request::context::RequestContext;
 use crate::route::table::PathRoutes;
 use crate::state::AppState;
+use sluice_calls::problem::Code;
 
 /// A recorder of requests in the audit log, the access log and the metrics of access decisions. A
 /// process has one.

@@ -3,8 +3,9 @@
 use actix_http::{HttpMessage, Request};
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderValue};
+use sluice_calls::span::log_span;
 use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
-use tracing::{Span, field};
+use tracing::Span;
 use uuid::Uuid;
 
 use crate::reply::Reply;
@@ -70,50 +71,6 @@ impl<'a> RequestLabels<'a> {
         }
         trace
     }
-}
-
-/// Creates the span that gives the log lines of a request, or of another node's call, their fields.
-/// `route` is the template of the path, or the name of the call.
-pub(crate) fn log_span(
-    state: &AppState,
-    method: Option<&str>,
-    route: &str,
-    request_id: &str,
-    parent: Option<TraceContext>,
-    trace: &TraceSpan,
-) -> Span {
-    let span = tracing::info_span!(
-        "request",
-        request_id,
-        node = state.config.cluster.node_name.as_str(),
-        method,
-        route,
-        trace_id = field::Empty,
-        parent_id = field::Empty,
-        consumer_id = field::Empty,
-        group = field::Empty,
-        epoch = field::Empty,
-    );
-    if let Some(context) = trace.context().or(parent) {
-        span.record("trace_id", format_args!("{:032x}", context.trace_id));
-    }
-    if let Some(parent) = parent {
-        span.record("parent_id", format_args!("{:016x}", parent.span_id));
-    }
-    span
-}
-
-/// Begins the exported span of another node's call.
-pub(crate) fn begin_call_trace(
-    state: &AppState,
-    name: &str,
-    request_id: &str,
-    parent: TraceContext,
-) -> TraceSpan {
-    let trace = TraceSpan::of_request(format_args!("call {name}"), Some(parent));
-    trace.set_text("sluice.node", &state.config.cluster.node_name);
-    trace.set_text("sluice.request_id", request_id);
-    trace
 }
 
 /// Adds the outcome of a request to its exported span.

@@ -1,12 +1,12 @@
 //! Reads the headers from which the [`RequestTimes`] of a request follow.
 //!
 //! The limits that protect the node's memory and connections do not depend on the request. They are
-//! in `connection/stall_timer.rs`, `input/body.rs` and `peer/client.rs`.
+//! in `connection/stall_timer.rs`, `input/body.rs` and the client for other nodes.
 
 use std::time::Duration;
 
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
-use sluice_cluster::operations::{RequestTimes, TimeLimit};
+use sluice_calls::{RequestTimes, TimeLimit};
 use tokio::time::Instant;
 
 /// The header that lowers the time for a request, in milliseconds.

@@ -8,17 +8,17 @@ use futures::future::LocalBoxFuture;
 use sluice_access::Purpose;
 use sluice_access::audit::AuditedAction;
 use sluice_access_rules::{Caller, RequiredRights};
-pub use sluice_cluster::operations::Effect;
+pub use sluice_calls::{Effect, WhenBusy};
 pub use sluice_monitor::Activity;
 use sluice_types::AdminRight;
 pub use sluice_types::PortKind;
 use utoipa::openapi::path::Operation;
 
-use crate::error::{Code, Problem};
 use crate::openapi::Schemas;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
 use crate::state::AppState;
+use sluice_calls::problem::{Code, Problem};
 
 /// The way by which a request has reached the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,19 +81,6 @@ pub enum RouteAccess {
     /// Like `Admin` on the admin port, and like `Principals` on the client port. There, the handler
     /// must limit its response to what the caller may see.
     AdminOrPrincipals(AdminRight),
-}
-
-/// The treatment of a route's requests by a [busy node](crate::overload). Public routes and those of
-/// the admin port are always served. It also decides how they are treated above the limit `requests`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhenBusy {
-    /// They wait for their turn in a flow of this activity, and can be refused.
-    Refuse(Activity),
-    /// They do not wait, because they end work.
-    Serve,
-    /// Like `Serve`, for requests that only finish or commit what their client has received. They
-    /// need no permit on their port, and other requests cannot use up the memory for their bodies.
-    Acknowledge,
 }
 
 /// A function that serves a request from its parsing to its response.
@@ -199,23 +186,35 @@ impl Route {
 /// - `serve_here` is for requests that every node can serve, `serve_routed` for those that
 ///   become a call to an owner, and `serve_stream` for those whose response is a stream of events.
 /// - `access` is `Principals` and `response_type` is `Json`, unless they are given.
-/// - A `GET` can leave out `effect` and `audit`, if they are `Read` and `View`.
-/// - `when_busy` is `Refuse(Other)`, unless it is given.
+/// - `call` is the call that the handler makes. The route has its `effect` and its `when_busy`.
+/// - Without `call`, `effect` is `Read` and `when_busy` is `Refuse(Other)`, unless they are given.
+/// - `audit` is `View`, unless it is given.
 /// - `query` is the struct that declares the query parameters.
 /// - `body_rules` is a JSON Schema for the whole body, with rules that single fields cannot express.
 /// - `openapi` has arguments of `utoipa::path`.
 ///
 /// The short form is a reference to a route that the document leaves out, and whose response can
-/// have any media type: `operation!(GET "/topics", Read View, serve_here(topics))`.
+/// have any media type: `operation!(GET "/topics", Read View, serve_here(topics))`, or with a call
+/// `operation!(POST "/offsets", Commit, SentOffsets => commit)`.
 #[macro_export]
 macro_rules! operation {
+    ($method:ident $path:expr, $audit:ident, $call:ty => $handler:expr) => {
+        &$crate::route::Route {
+            effect: <$call as sluice_calls::OwnerCall>::EFFECT,
+            when_busy: <$call as sluice_calls::OwnerCall>::WHEN_BUSY,
+            ..$crate::operation!(@short $method $path, Read $audit, serve_routed($handler))
+        }
+    };
+    ($method:ident $path:expr, $effect:ident $audit:ident, $($rest:tt)+) => {
+        &$crate::operation!(@short $method $path, $effect $audit, $($rest)+)
+    };
     (
-        $method:ident $path:expr, $effect:ident $audit:ident,
+        @short $method:ident $path:expr, $effect:ident $audit:ident,
         $serve:ident($($handler:expr)?)
         $(, access: $access:ident)?
         $(, when_busy: $when_busy:ident $(($activity:ident))?)?
     ) => {
-        &$crate::route::Route {
+        $crate::route::Route {
             method: actix_web::http::Method::$method,
             path: $path,
             access: [
@@ -238,7 +237,9 @@ macro_rules! operation {
         $(#[$($doc:tt)*])+
         $name:ident: $method:ident $path:tt => $serve:ident($handler:expr),
         $(access: $access:ident $(($right:ident))?,)?
-        $(effect: $effect:ident, audit: $audit:ident,)?
+        $(call: $call:ty,)?
+        $(effect: $effect:ident,)?
+        $(audit: $audit:ident,)?
         $(when_busy: $when_busy:ident $(($activity:ident))?,)?
         $(response_type: $response_type:ident,)?
         errors: $errors:expr,
@@ -253,12 +254,17 @@ macro_rules! operation {
                 $($crate::route::RouteAccess::$access $((sluice_types::AdminRight::$right))?,)?
                 $crate::route::RouteAccess::Principals,
             ][0],
-            effect: [$($crate::route::Effect::$effect,)? $crate::route::Effect::Read][0],
+            effect: [
+                $(<$call as sluice_calls::OwnerCall>::EFFECT,)?
+                $($crate::route::Effect::$effect,)?
+                $crate::route::Effect::Read,
+            ][0],
             audit: [
                 $(sluice_access::audit::AuditedAction::$audit,)?
                 sluice_access::audit::AuditedAction::View,
             ][0],
             when_busy: [
+                $(<$call as sluice_calls::OwnerCall>::WHEN_BUSY,)?
                 $($crate::route::WhenBusy::$when_busy $(($crate::route::Activity::$activity))?,)?
                 $crate::route::WhenBusy::Refuse($crate::route::Activity::Other),
             ][0],
@@ -268,7 +274,7 @@ macro_rules! operation {
             ][0],
             errors: {
                 #[allow(unused_imports, reason = "not every route has its own errors")]
-                use $crate::error::Code::*;
+                use $sluice_calls::problem::Code::*;
                 $errors
             },
             handler: |request| Box::pin($serve(request, $handler)),

@@ -1,17 +1,14 @@
-//! Parses a request and checks the rights of its caller, before the request has any
-//! effect.
+//! Parses a request and has it admitted, before the request has any effect.
 
 use std::pin::pin;
 
 use sluice_access_rules::RequiredRights;
-use sluice_cluster::operations::TimeLimit;
+use sluice_calls::problem::Problem;
+use sluice_calls::{TimeLimit, Work};
 use tokio::time::timeout_at;
 
-use crate::error::{Problem, invalid_field};
-use crate::overload::Work;
 use crate::reply::Reply;
 use crate::request::context::RequestContext;
-use crate::state::AppState;
 
 /// The typed input of a handler, which is parsed from a request.
 pub trait Input: Sized {
@@ -59,60 +56,11 @@ impl Input for NoParameters {
 pub async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem> {
     request.take_turn_to_parse().await?;
     let input = I::parse(request).await?;
-    let required = input.required_rights();
-    admit(request, input.time_limit(), input.work(), &required).await?;
+    request.set_time_limit(input.time_limit());
+    request
+        .admit(input.work(), &input.required_rights())
+        .await?;
     Ok(input)
-}
-
-/// Every request passes here before it has an effect.
-pub(super) async fn admit(
-    request: &mut RequestContext,
-    time_limit: TimeLimit,
-    work: Work,
-    required: &RequiredRights<'_>,
-) -> Result<(), Problem> {
-    request.set_time_limit(time_limit);
-    request.check_rights(required)?;
-    refuse_reserved(request.state(), required)?;
-    request.take_turn(work, required).await
-}
-
-/// Keeps clients from the topics and groups that Sluice uses itself.
-pub(crate) fn refuse_reserved(
-    state: &AppState,
-    required: &RequiredRights<'_>,
-) -> Result<(), Problem> {
-    refuse_reserved_topics(required)?;
-    refuse_reserved_group(state, required)
-}
-
-/// Hides the topics in which Sluice keeps its own data, whatever the access rules allow.
-fn refuse_reserved_topics(required: &RequiredRights<'_>) -> Result<(), Problem> {
-    let topics = required.read.iter().chain(&required.write).copied();
-    let reserved: Vec<_> = topics
-        .chain(required.manage_topic)
-        .filter(|topic| topic.is_reserved())
-        .cloned()
-        .collect();
-    if reserved.is_empty() {
-        Ok(())
-    } else {
-        Err(sluice_kafka::Error::TopicNotFound(reserved).into())
-    }
-}
-
-/// Keeps clients out of the groups of writers. A member would stop the writer.
-fn refuse_reserved_group(state: &AppState, required: &RequiredRights<'_>) -> Result<(), Problem> {
-    let Some(group) = required
-        .group
-        .filter(|group| state.guarded.is_reserved_group(group))
-    else {
-        return Ok(());
-    };
-    let message = format!(
-        "may not be {group}: ids that begin with kafka.transaction_prefix and `:writer:` are reserved for writers"
-    );
-    Err(invalid_field("group_id", message))
 }
 
 /// Serves a request that every node can serve.

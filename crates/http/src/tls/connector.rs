@@ -17,8 +17,9 @@ use sluice_transport::{Connector, Stream};
 use tokio_rustls::TlsConnector;
 
 use super::credentials::TlsError;
+use super::socket;
 use super::watch::CurrentCredentials;
-use crate::peer::{PeerResolver, socket};
+use sluice_calls::peer::PeerResolver;
 
 /// The connector to other nodes, with or without TLS. Clones are cheap.
 #[derive(Clone, Debug)]

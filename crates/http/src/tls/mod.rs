@@ -14,6 +14,7 @@ mod client_certificate;
 mod connector;
 mod credentials;
 mod metrics;
+mod socket;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_certificates;

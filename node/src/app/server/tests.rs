@@ -12,9 +12,9 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use serde_json::json;
 use sluice_api::{peer_service, port_handler};
+use sluice_calls::peer::{PeerResolver, RaftTransport};
 use sluice_config::{Config, Env, Flags, TlsSettings};
 use sluice_http::connection::SendState;
-use sluice_http::peer::RaftTransport;
 use sluice_http::reply::Body;
 use sluice_http::reply::tracked_body::{CLIENT_CHUNK_BYTES, TrackedBody};
 use sluice_http::route::PortKind;
@@ -485,7 +485,11 @@ async fn a_call_that_a_node_cannot_serve_fails_alone() {
 #[actix_web::test]
 async fn raft_is_served_while_the_workers_of_the_internal_port_are_blocked() {
     let state = AppState::for_tests();
-    let transport = RaftTransport::new(&state.config.cluster, PeerConnector::plain());
+    let transport = RaftTransport::new(
+        &state.config.cluster,
+        PeerConnector::plain(),
+        PeerResolver::default(),
+    );
     let release = Arc::new(Barrier::new(2));
     let blocked = Arc::clone(&release);
     let address = start_port(None, |listener, _, connections, acceptor| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sluice_cluster::operations::Effect;
+use sluice_calls::Effect;
 use sluice_raft::placement::PlacementError;
 
 use super::{

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use sluice_cluster::operations::Effect;
+use sluice_calls::Effect;
 use sluice_cluster::{Absence, NodeIdentity};
 use sluice_raft::agent::{ClusterReport, DemotionResult, NodeAgent};
 use sluice_raft::{

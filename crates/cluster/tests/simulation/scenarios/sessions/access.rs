@@ -75,7 +75,7 @@ fn the_client_is_told_which_right_its_session_has_lost() {
         let allowed = billing(WITH_ORDERS);
         for caller in [&principal("shop"), &allowed] {
             let polled = scene.request(poll().by(caller));
-            assert_eq!(polled, Err(Error::ConsumerNotFound));
+            assert_eq!(polled, Err(Error::ConsumerNotFound.into()));
         }
         set_rules("", WITH_ORDERS);
         scene.subscribe_for("billing", "c").unwrap();
@@ -187,7 +187,7 @@ fn a_session_ends_with_its_kafka_user_and_can_be_subscribed_again() {
         scene.run_until(Scene::is_free);
         assert_eq!(epochs(Step::Finish), [1]);
         assert_eq!(epochs(Step::Leave), [1]);
-        assert_eq!(scene.request(poll()), Err(Error::ConsumerNotFound));
+        assert_eq!(scene.request(poll()), Err(Error::ConsumerNotFound.into()));
         scene.request(subscribe()).unwrap();
     });
 }

@@ -10,9 +10,9 @@ fn a_delete_ends_the_waiting_poll_leaves_the_group_and_frees_the_id() {
         scene.run_for(ms(100));
         scene.request(delete()).unwrap();
         assert_eq!(epochs(Step::Finish), [1]);
-        assert_eq!(scene.request(delete()), Err(Error::ConsumerNotFound));
-        assert_eq!(scene.request(poll()), Err(Error::ConsumerNotFound));
-        assert_eq!(scene.wait_for(polling), Err(Error::ConsumerNotFound));
+        assert_eq!(scene.request(delete()), Err(Error::ConsumerNotFound.into()));
+        assert_eq!(scene.request(poll()), Err(Error::ConsumerNotFound.into()));
+        assert_eq!(scene.wait_for(polling), Err(Error::ConsumerNotFound.into()));
         scene.assert_ends_free();
         assert_eq!(epochs(Step::Leave), [1]);
     });
@@ -39,7 +39,7 @@ fn of_concurrent_deletes_at_two_nodes_one_finds_the_session() {
         release(Step::Finish);
         let responses = [first, second].map(|it| scene.wait_for(it));
         assert!(responses.contains(&Ok(0)), "{responses:?}");
-        assert!(responses.contains(&Err(Error::ConsumerNotFound)));
+        assert!(responses.contains(&Err(Error::ConsumerNotFound.into())));
         scene.assert_ends_free();
         assert_eq!(epochs(Step::Leave), [1]);
     });
@@ -64,8 +64,14 @@ fn a_delete_wins_against_a_subscribe_and_its_repetition() {
         let repeated = scene.send(subscribe());
         let subscribing = scene.hold_subscribe();
         scene.request(delete()).unwrap();
-        assert_eq!(scene.wait_for(subscribing), Err(Error::OwnerUnavailable));
-        assert_eq!(scene.wait_for(repeated), Err(Error::OwnerUnavailable));
+        assert_eq!(
+            scene.wait_for(subscribing),
+            Err(Error::OwnerUnavailable.into())
+        );
+        assert_eq!(
+            scene.wait_for(repeated),
+            Err(Error::OwnerUnavailable.into())
+        );
         scene.assert_ends_free();
         assert_eq!(epochs(Step::Open), [1]);
         assert_eq!(epochs(Step::Leave), [1]);
@@ -269,7 +275,7 @@ fn an_id_whose_group_could_not_be_left_is_free_when_its_member_has_timed_out() {
         scene.request(delete()).unwrap();
         assert!(now() - began_at < ms(1_000));
         let early = scene.request(subscribe_with(spec(&["events"])).within(ms(15_000)));
-        assert_eq!(early, Err(Error::OwnerUnavailable));
+        assert_eq!(early, Err(Error::OwnerUnavailable.into()));
         scene.request(subscribe_with(spec(&["events"]))).unwrap();
         assert!(now() - began_at >= ms(16_000));
     });
@@ -283,7 +289,7 @@ fn a_member_does_not_time_out_while_kafka_is_away() {
         scene.request(delete()).unwrap();
         begin(&mut scene.cluster, Fault::NoKafka, 0);
         let early = scene.request(subscribe_with(spec(&["events"])));
-        assert_eq!(early, Err(Error::OwnerUnavailable));
+        assert_eq!(early, Err(Error::OwnerUnavailable.into()));
         end(&mut scene.cluster, Fault::NoKafka, 0);
         let back_at = now();
         scene.request(subscribe_with(spec(&["events"]))).unwrap();

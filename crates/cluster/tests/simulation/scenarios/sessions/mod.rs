@@ -17,7 +17,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use sluice_access_rules::Caller;
 use sluice_actors::{EndReason, ResumeFrom, SessionError};
-use sluice_cluster::operations::{Call, CallError, Effect, Located};
+use sluice_calls::problem::{Code, Problem};
+use sluice_calls::{Call, Effect};
+use sluice_cluster::Located;
 use sluice_cluster::sessions::{
     Error, Ownership, RoutedRequest, SessionDescription, SessionHost, SubscribeResult,
 };
@@ -66,7 +68,7 @@ struct ClientRequest {
     routed: RoutedRequest,
 }
 
-type Response = Result<i64, Error>;
+type Response = Result<i64, Problem>;
 
 fn subscribe() -> ClientRequest {
     subscribe_with(spec(&["orders"]))
@@ -122,13 +124,7 @@ impl ClientRequest {
     async fn serve(self, node: Arc<Node>) -> Response {
         let mut call = Call::new(Caller::UNRESTRICTED, Some(self.request.timeout));
         call.routed = self.routed;
-        let not_found = serde_json::to_string(&Failure::NotFound).unwrap();
-        match route_call(&node, &self.request, &mut call).await {
-            Ok(output) => Ok(output),
-            Err(CallError::Session(error)) => Err(error),
-            Err(CallError::Coded(error)) if error.code == not_found => Err(Error::ConsumerNotFound),
-            Err(error) => panic!("{:?} ends with {error:?}", self.request),
-        }
+        route_call(&node, &self.request, &mut call).await
     }
 }
 
@@ -388,7 +384,7 @@ impl Scene {
     fn assert_poll_waits_in_vain(&mut self) {
         let began_at = now();
         let response = self.request(poll().within(ms(3_000)));
-        assert_eq!(response, Err(Error::OwnerUnavailable));
+        assert_eq!(response, Err(Error::OwnerUnavailable.into()));
         assert!((ms(2_850)..ms(3_000)).contains(&(now() - began_at)));
     }
 }

@@ -18,12 +18,12 @@ fn a_delete_of_another_principal_at_any_moment_ends_neither_a_subscribe_nor_its_
             let subscribing = scene.send(subscribe_as("billing").by(&billing));
             scene.run_for(delay);
             let deleted = scene.request(delete().by(&shop));
-            assert_eq!(deleted, Err(Error::ConsumerNotFound));
+            assert_eq!(deleted, Err(Error::ConsumerNotFound.into()));
             scene.wait_for(subscribing).unwrap();
             let described = scene.describe("c", &shop);
             assert_eq!(described.unwrap_err(), Error::ConsumerNotFound);
             let taken = scene.request(subscribe_as("shop").by(&shop));
-            assert_eq!(taken, Err(Error::ConsumerExists));
+            assert_eq!(taken, Err(Error::ConsumerExists.into()));
             scene.request(delete().by(&billing)).unwrap();
         });
     });
@@ -38,7 +38,7 @@ fn a_session_without_a_principal_continues_for_one_that_has_its_rights() {
         assert_eq!(openings(), 1);
         let without_group = Caller::for_tests("shop", "read = [\"orders\"]");
         let deleted = scene.request(delete().by(&without_group));
-        assert_eq!(deleted, Err(Error::ConsumerNotFound));
+        assert_eq!(deleted, Err(Error::ConsumerNotFound.into()));
     });
 }
 

@@ -30,11 +30,14 @@ fn without_a_quorum_nothing_changes_and_no_session_is_said_to_be_missing() {
     simulate(1, || {
         let mut scene = Scene::with_session(1);
         scene.registry().set_quorum_for_tests(false);
-        assert_eq!(scene.request(delete()), Err(Error::NoQuorum));
+        assert_eq!(scene.request(delete()), Err(Error::NoQuorum.into()));
         assert_eq!(scene.request(poll()), Ok(1));
         let described = scene.describe("unknown", &Caller::UNRESTRICTED);
         assert_eq!(described.unwrap_err(), Error::NoQuorum);
-        assert_eq!(scene.request(subscribe().of("new")), Err(Error::NoQuorum));
+        assert_eq!(
+            scene.request(subscribe().of("new")),
+            Err(Error::NoQuorum.into())
+        );
         assert_eq!(openings(), 1);
         assert!(!has_taken(Step::Finish));
     });
@@ -88,10 +91,10 @@ fn a_shutdown_ends_the_sessions_and_accepts_no_more_requests() {
         let polling = scene.send(long_poll(ms(20_000)));
         scene.run_for(ms(100));
         scene.wait_for(scene.stop_sessions());
-        assert_eq!(scene.wait_for(polling), Err(Error::ShuttingDown));
+        assert_eq!(scene.wait_for(polling), Err(Error::ShuttingDown.into()));
         assert!(running_claims().is_empty());
         for late in [subscribe(), poll(), delete()] {
-            assert_eq!(scene.request(late), Err(Error::ShuttingDown));
+            assert_eq!(scene.request(late), Err(Error::ShuttingDown.into()));
         }
         scene.run_for(QUIET_TIME);
         assert_eq!(openings(), 1);

@@ -26,7 +26,10 @@ fn a_subscribe_creates_its_session_or_finds_it_unless_the_specification_differs(
         assert_eq!(again.spec.topics, first.spec.topics);
         assert_eq!(epochs(Step::Rewind), [1]);
 
-        assert_eq!(scene.request(subscribe()), Err(Error::ConsumerExists));
+        assert_eq!(
+            scene.request(subscribe()),
+            Err(Error::ConsumerExists.into())
+        );
         assert_eq!(scene.request(poll()), Ok(1));
         assert_eq!(epochs(Step::Open), [1]);
 
@@ -160,7 +163,10 @@ fn a_failing_subscribe_does_not_delete_a_session_that_has_a_new_epoch() {
         let subscribing = scene.hold_subscribe();
         scene.reopen_in_registry();
         release(Step::Join);
-        assert_eq!(scene.wait_for(subscribing), Err(Error::OwnerUnavailable));
+        assert_eq!(
+            scene.wait_for(subscribing),
+            Err(Error::OwnerUnavailable.into())
+        );
         assert_eq!(scene.request(poll()), Ok(2));
     });
 }
@@ -183,7 +189,7 @@ fn a_subscribe_waits_until_the_previous_session_is_removed() {
         hold(Step::Leave);
         scene.request(delete()).unwrap();
         let early = scene.request(subscribe().within(ms(2_000)));
-        assert_eq!(early, Err(Error::OwnerUnavailable));
+        assert_eq!(early, Err(Error::OwnerUnavailable.into()));
         assert_eq!(scene.entry().unwrap().epoch.get(), 2);
 
         let late = scene.send(subscribe_with(spec(&["events"])));

@@ -45,7 +45,7 @@ pub(super) struct ConsumerState {
 impl ConsumerState {
     pub(super) fn of(member: &Member) -> Self {
         Self {
-            can_fetch: !member.is_repositioning() && !member.brokers_down,
+            can_fetch: !member.is_repositioning() && !member.are_brokers_down(),
             has_uncommitted_start: member.state.has_uncommitted_start(),
         }
     }
@@ -87,7 +87,7 @@ impl AccessCheck {
 
     /// Ends the check if the member has no error from Kafka any more.
     pub(super) fn end_if_restored(&mut self, member: &Member) {
-        if member.kafka_error.is_none() {
+        if member.kafka_error().is_none() {
             self.denied = None;
         }
     }
@@ -137,7 +137,7 @@ impl AccessCheck {
     /// Gives the Kafka consumer the current password of the session's Kafka user. It is used for
     /// connections that are opened later.
     pub(super) fn refresh_credentials(&mut self, setup: &Setup, member: &Member) {
-        let Some(connection) = &member.connection else {
+        let Some(connection) = member.connection() else {
             return;
         };
         let kafka = &setup.env.kafka;

@@ -235,7 +235,7 @@ pub(super) fn rejoin(
     member: &Member,
     counts: KnownTopics,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    let connection = member.connection.as_ref()?;
+    let connection = member.connection()?;
     tracing::info!(parent: &setup.span, "partitions are new or unassigned, joining the group again");
     if let Err(error) = connection.consumer.enforce_rebalance(&setup.spec.topics) {
         tracing::warn!(parent: &setup.span, %error, "cannot join the group again");
@@ -250,7 +250,7 @@ pub(super) fn rejoin(
 
 /// Subscribes the Kafka consumer to exactly the session's topics.
 pub(super) fn subscribe(setup: &Setup, member: &Member) {
-    if let Some(connection) = &member.connection
+    if let Some(connection) = member.connection()
         && let Err(error) = connection.consumer.subscribe(&setup.spec.topics)
     {
         tracing::warn!(parent: &setup.span, %error, "cannot subscribe to the topics");

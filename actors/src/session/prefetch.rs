@@ -83,12 +83,12 @@ fn pause_if_full(setup: &Setup, member: &mut Member) {
 /// Returns how much longer the records that librdkafka had dropped may take to arrive again.
 pub(super) fn remaining_refetch_time(member: &Member) -> Duration {
     let remaining = |resumed_at: Instant| REFETCH_TIME.saturating_sub(resumed_at.elapsed());
-    member.fetch_resumed_at.map_or(Duration::ZERO, remaining)
+    member.fetch_resumed_at().map_or(Duration::ZERO, remaining)
 }
 
 /// Returns how many offsets Kafka is known to have beyond the positions.
 pub(super) fn unread_offsets(member: &Member) -> i64 {
-    let Some(connection) = &member.connection else {
+    let Some(connection) = member.connection() else {
         return 0;
     };
     let positions = member.state.positions();

@@ -37,7 +37,7 @@ impl Readiness {
                     still_waiting.push(waiter);
                     continue;
                 }
-                None if member.brokers_down || member.connection.is_none() => Err(
+                None if member.are_brokers_down() || member.connection().is_none() => Err(
                     Error::KafkaUnavailable("the group's coordinator cannot be reached".to_owned()),
                 ),
                 None => Ok(ready_session(setup, member)),
@@ -57,8 +57,8 @@ impl Readiness {
     }
 
     fn failure(self, member: &Member) -> Option<Error> {
-        if member.kafka_error.is_some() || self != Self::NeverReady {
-            return member.kafka_error.clone();
+        if member.kafka_error().is_some() || self != Self::NeverReady {
+            return member.kafka_error().cloned();
         }
         let never_committed = member.never_committed();
         (!never_committed.is_empty()).then_some(Error::NoCommittedOffset(never_committed))
@@ -73,7 +73,7 @@ impl Readiness {
         let has_none = member.state.partition_states().is_empty();
         let may_have_none = member.state.is_manual()
             || has_no_topics
-            || (self == Self::WasReady && member.status == AssignmentStatus::Assigned);
+            || (self == Self::WasReady && member.status() == AssignmentStatus::Assigned);
         member.is_assigned()
             && (!has_none || may_have_none)
             && !member.state.has_uncommitted_start()
@@ -119,7 +119,12 @@ mod tests {
             None,
             tracing::Span::none(),
         );
-        member.status = status;
+        if status != AssignmentStatus::Joining {
+            member.assign_nothing();
+        }
+        if matches!(status, AssignmentStatus::Rebalancing(_)) {
+            member.begin_revocation(sluice_types::Partitions::new());
+        }
         member
     }
 

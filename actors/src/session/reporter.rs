@@ -101,7 +101,7 @@ impl Reporter {
     /// Returns what the session's pattern leaves out. That is no longer updated without a pattern.
     fn left_out(&self, setup: &Setup, member: &Member) -> LeftOutTopics {
         let has_pattern = matches!(setup.spec.options.selector, Some(TopicSelector::Pattern(_)));
-        if has_pattern && member.metadata.mode == AssignmentMode::Subscribed {
+        if has_pattern && member.metadata().mode == AssignmentMode::Subscribed {
             self.left_out.clone()
         } else {
             LeftOutTopics::default()
@@ -130,7 +130,7 @@ impl Reporter {
     }
 
     pub(super) fn report_status(&self, setup: &Setup, member: &Member, activity: Activity) {
-        let consumer = member.connection.as_ref().map(|it| &it.consumer);
+        let consumer = member.connection().map(|it| &it.consumer);
         let partitions = member.state.partition_states().iter();
         let partitions = partitions.map(|state| PartitionStatus {
             partition: state.topic_partition.clone(),
@@ -152,8 +152,8 @@ impl Reporter {
             was_empty: self.last_poll == PollOutcome::Empty,
             awaits_schema: activity.awaits_schema || self.last_poll == PollOutcome::NoSchema,
             idle_time: activity.idle_time,
-            reaches_kafka: !member.brokers_down,
-            kafka_error: member.kafka_error.as_ref().map(ToString::to_string),
+            reaches_kafka: !member.are_brokers_down(),
+            kafka_error: member.kafka_error().map(ToString::to_string),
             partitions: partitions.collect(),
             left_out: self.left_out(setup, member),
             unsubscribed,
@@ -209,7 +209,7 @@ pub(super) fn request_offsets(
     if partitions.is_empty() || kafka.accounts.breaker().check().is_err() {
         return None;
     }
-    let connection = member.connection.clone()?;
+    let connection = member.connection().cloned()?;
     let timeout = REQUEST_TIMEOUT.min(deadline.remaining() / 2);
     let request = kafka.blocking.run(move || {
         let commits = connection.committed(&partitions, timeout);
@@ -239,7 +239,7 @@ pub(super) fn snapshot(
     SessionSnapshot {
         claim: setup.claim.clone(),
         spec: (*setup.spec).clone(),
-        mode: member.metadata.mode.clone(),
+        mode: member.metadata().mode.clone(),
         state: if activity.is_running {
             SnapshotState::Running
         } else {

@@ -74,7 +74,7 @@ impl Setup {
         };
         // Another Kafka user may see other topics than the node's own.
         let node_kafka = spec.kafka_user.is_none().then(|| kafka.clone());
-        let mut member = Member::new(
+        let member = Member::new(
             settings,
             &spec.topics,
             metadata,
@@ -84,9 +84,7 @@ impl Setup {
         );
         let registry = self.env.registry.clone();
         let group = spec.group_id.clone();
-        member.remembered_partitions =
-            Some(Arc::new(move || registry.remembered_partitions(&group)));
-        member
+        member.with_remembered_partitions(Arc::new(move || registry.remembered_partitions(&group)))
     }
 
     pub(super) fn kafka_identity(&self) -> KafkaIdentity {
@@ -100,12 +98,12 @@ impl Setup {
 
     /// Returns whether the session has nothing to read, and so no Kafka consumer.
     pub(super) fn has_no_topics(&self, member: &Member) -> bool {
-        member.metadata.mode == AssignmentMode::Subscribed && self.spec.topics.is_empty()
+        member.metadata().mode == AssignmentMode::Subscribed && self.spec.topics.is_empty()
     }
 
     /// Returns whether the session is a member of its group, or wants to become one.
     pub(super) fn is_of_group(&self, member: &Member) -> bool {
-        member.metadata.mode == AssignmentMode::Subscribed && !self.spec.topics.is_empty()
+        member.metadata().mode == AssignmentMode::Subscribed && !self.spec.topics.is_empty()
     }
 
     pub(super) fn encode_cursor(&self, cursor: &Cursor) -> String {

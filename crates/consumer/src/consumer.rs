@@ -74,7 +74,7 @@ impl Consumer {
         let (requests, request_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (ready, ready_reply) = oneshot::channel();
         let has_group = worker.join(all, ready)?;
-        let span = worker.member.span.clone();
+        let span = worker.member.span().clone();
         tokio::spawn(worker.run(request_receiver).instrument(span));
         let consumer = Self {
             requests,

@@ -167,7 +167,7 @@ impl Worker {
             }
             QueuedMemberOp::User(op) => op,
         };
-        let connection = self.member.connection.clone()?;
+        let connection = self.member.connection().cloned()?;
         Some(match op {
             ConsumerOp::Assign(partitions) => self.find_starts(connection, partitions),
             ConsumerOp::CountPartitions => self.count_partitions(connection),
@@ -354,7 +354,7 @@ impl Worker {
     /// checks that their topics are still the same ones.
     fn find_starts(&self, connection: Arc<GroupConnection>, partitions: Partitions) -> OpFuture {
         let finder = self.member.finder();
-        let mut metadata = self.member.metadata.clone();
+        let mut metadata = self.member.metadata().clone();
         let topics = partitions.topics().keys().cloned().collect();
         let ids = self
             .has_group()

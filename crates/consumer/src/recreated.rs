@@ -46,11 +46,11 @@ impl Worker {
 
     /// Reads topics that were created again from their beginning.
     pub(crate) fn restart_recreated(&mut self, changes: TopicIdChanges) {
-        let metadata = &mut self.member.metadata;
+        let mut metadata = self.member.metadata().clone();
         metadata.known_topics.add_ids(&changes.new_ids);
         tracing::info!(topics = ?changes.recreated, "recreated topics are read from the start");
-        changes.remove_recreated(metadata);
-        self.member.recreated_topics.extend(changes.recreated);
+        changes.remove_recreated(&mut metadata);
+        self.member.accept_metadata(metadata, changes.recreated);
         self.new_topic_ids.extend(changes.new_ids);
         // An assignment that is already queued must not start the new topics in the old consumer.
         self.member.ops.push_user_front(ConsumerOp::Reconnect);
@@ -63,7 +63,7 @@ impl Worker {
             .then(|| self.member.commit_before_reconnect(old.clone()));
         let blocking = self.blocking.clone();
         let connect = self.connect.clone();
-        let creation_stamp = self.member.settings.creation_stamp;
+        let creation_stamp = self.member.settings().creation_stamp;
         let connecting = async move {
             if let Some(committing) = committing {
                 committing.await;
@@ -82,11 +82,13 @@ impl Worker {
         positions.retain(|topic_partition, _| !self.member.is_recreated(topic_partition));
         let source = OverrideSource::Assign(self.member.state.seek_seq());
         let kept = start_overrides_at(&positions, source);
-        let start_overrides = &mut self.member.metadata.start_overrides;
+        let mut metadata = self.member.metadata().clone();
+        let start_overrides = &mut metadata.start_overrides;
         // Those of an earlier reconnect are used up in the partitions that were assigned since.
         let state = &self.member.state;
         start_overrides.retain(|topic_partition, _| !state.has_partition(topic_partition));
         start_overrides.append(kept);
+        self.member.accept_metadata(metadata, []);
     }
 
     /// Uses the new `KafkaConsumer` from now on, and waits for partitions as at the start.

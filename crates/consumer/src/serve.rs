@@ -143,7 +143,7 @@ impl Worker {
         if let Some(error) = self.fatal_error() {
             return Some(error);
         }
-        if let Some(error) = &self.member.kafka_error {
+        if let Some(error) = self.member.kafka_error() {
             return Some(error.clone());
         }
         let uncommitted = self.member.never_committed();
@@ -162,14 +162,14 @@ impl Worker {
 
     /// Returns the error after which the `KafkaConsumer` cannot continue, if there is one.
     pub(crate) fn fatal_error(&self) -> Option<Error> {
-        let connection = self.member.connection.as_ref()?;
+        let connection = self.member.connection()?;
         let (code, reason) = connection.consumer.fatal_error()?;
         Some(Error::Fatal(format!("{code}: {reason}")))
     }
 
     /// Completes the first poll. Returns false if there are no records for it.
     fn respond_to_poll(&mut self) -> bool {
-        let Some(connection) = &self.member.connection else {
+        let Some(connection) = self.member.connection().cloned() else {
             return false;
         };
         if connection.consumer.is_membership_in_doubt() {
@@ -217,7 +217,7 @@ impl Worker {
     /// Takes all records from the `KafkaConsumer`.
     fn buffer_records(&mut self) {
         let mut limit = MAX_BUFFERED;
-        while let Some(connection) = &self.member.connection {
+        while let Some(connection) = self.member.connection().cloned() {
             let summary = self.member.fetch_buffer.buffer_up_to(
                 &connection.consumer,
                 &mut self.member.state,
@@ -282,8 +282,8 @@ impl Worker {
         if self.probe.is_some() || self.polls.iter().all(|poll| poll.until > now) {
             return;
         }
-        match self.member.connection.clone() {
-            Some(connection) if self.member.brokers_down => {
+        match self.member.connection().cloned() {
+            Some(connection) if self.member.are_brokers_down() => {
                 let topic = self.settings.topics.first();
                 self.probe = Some(self.member.probe_broker(connection, topic));
             }
@@ -293,8 +293,10 @@ impl Worker {
 
     /// Handles the result of the search for a broker.
     pub(crate) fn apply_probe(&mut self, reached: bool) {
-        self.member.brokers_down &= !reached;
-        if self.member.brokers_down {
+        if reached {
+            self.member.note_reachable(true);
+        }
+        if self.member.are_brokers_down() {
             self.respond_to_overdue_polls(Instant::now(), Some(no_broker_error()));
         }
     }

@@ -117,7 +117,7 @@ impl Worker {
             None,
             span,
         );
-        member.connection = Some(connection);
+        member.connect(connection);
         Self {
             settings,
             blocking,
@@ -147,7 +147,7 @@ impl Worker {
         ready: ConsumerReply<()>,
     ) -> Result<bool, Error> {
         self.ready_reply = Some(ready);
-        match &self.member.connection {
+        match self.member.connection() {
             Some(connection) if self.has_group() => {
                 connection.consumer.subscribe(&self.settings.topics)?;
             }
@@ -190,7 +190,7 @@ impl Worker {
                 () = self.wake.notified() => {}
                 _ = ticks.tick() => self.member.skip_gaps(),
                 _ = refreshes.tick() => {
-                    if let Some(connection) = &self.member.connection {
+                    if let Some(connection) = self.member.connection() {
                         connection.consumer.ask_next_broker(refresh_count);
                         refresh_count += 1;
                     }
@@ -203,7 +203,7 @@ impl Worker {
 
     /// Does everything that can be done now.
     fn step(&mut self) {
-        if let Some(connection) = &self.member.connection {
+        if let Some(connection) = self.member.connection() {
             connection.dispatch_outcomes();
         }
         self.serve_polls();
@@ -220,7 +220,7 @@ impl Worker {
     }
 
     fn next_event(&self) -> Option<KafkaEvent> {
-        self.member.connection.as_ref()?.consumer.next_event()
+        self.member.connection()?.consumer.next_event()
     }
 
     fn next_deadline(&self) -> Option<Instant> {
@@ -291,8 +291,7 @@ impl Worker {
             KafkaEvent::Error { code, reason } => {
                 tracing::debug!(?code, reason, "kafka error");
                 if let Some(code) = self.member.note_error(code, &reason) {
-                    tracing::warn!(%code, "kafka refuses the consumer");
-                    self.member.kafka_error = Some(self.member.refusal_error(code));
+                    self.member.note_refusal(code, &reason);
                 }
             }
         }
@@ -300,7 +299,7 @@ impl Worker {
 
     /// Reports that the consumer has its partitions, or why it cannot get them.
     fn report_ready(&mut self) {
-        let response = match &self.member.kafka_error {
+        let response = match self.member.kafka_error() {
             Some(error) => Err(error.clone()),
             None if self.member.is_assigned() => Ok(()),
             None => return,
@@ -315,9 +314,9 @@ impl Worker {
     async fn leave(mut self) {
         self.running_op = None;
         // A refused consumer is not a member, and does not become one.
-        let may_join = self.member.kafka_error.is_none();
+        let may_join = self.member.may_join();
         if self.has_group()
-            && let Some(connection) = &self.member.connection
+            && let Some(connection) = self.member.connection()
             && !leave_group(connection, may_join, Instant::now() + LEAVE_TIMEOUT).await
         {
             tracing::warn!("the group was not left in time");

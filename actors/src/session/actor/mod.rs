@@ -261,7 +261,7 @@ impl SessionActor {
 
     /// Returns whether the session serves its client, and its group does not rebalance.
     fn is_steady(&self) -> bool {
-        self.phase.is_serving() && self.member.status == AssignmentStatus::Assigned
+        self.phase.is_serving() && self.member.status() == AssignmentStatus::Assigned
     }
 
     /// Runs `work` in the background, and passes its result to `apply`.
@@ -292,7 +292,7 @@ impl SessionActor {
     }
 
     fn lease(&self) -> SessionLease {
-        SessionLease::for_mode(&self.member.metadata.mode, &self.setup.env.registry)
+        SessionLease::for_mode(&self.member.metadata().mode, &self.setup.env.registry)
     }
 
     /// Returns whether the session may be served now. If not, it ends, and its waiting requests are
@@ -345,7 +345,7 @@ impl SessionActor {
     /// Kafka consumer has: results of commits, records, events.
     fn poll_kafka(&mut self, ctx: &mut Ctx) {
         self.apply_delivery(ctx);
-        let Some(connection) = self.member.connection.clone() else {
+        let Some(connection) = self.member.connection().cloned() else {
             return;
         };
         connection.dispatch_outcomes();
@@ -358,7 +358,8 @@ impl SessionActor {
                 self.on_event(event, ctx);
             }
         }
-        self.member.brokers_down = connection.consumer.is_disconnected();
+        self.member
+            .note_reachable(!connection.consumer.is_disconnected());
         if let Some((code, reason)) = connection.consumer.fatal_error() {
             let span = &self.setup.span;
             if code == RDKafkaErrorCode::FencedInstanceId {
@@ -396,14 +397,7 @@ impl SessionActor {
     fn on_access_denied(&mut self, code: RDKafkaErrorCode, reason: &str, ctx: &mut Ctx) {
         self.access_check.end_if_restored(&self.member);
         self.access_check.note_refusal(code);
-        let error = Some(self.member.refusal_error(code));
-        let span = &self.setup.span;
-        if error == self.member.kafka_error {
-            tracing::debug!(parent: span, %code, reason, "kafka still refuses the session");
-        } else {
-            tracing::warn!(parent: span, %code, reason, "kafka refuses the session");
-        }
-        self.member.kafka_error = error;
+        self.member.note_refusal(code, reason);
         self.fail_polls(ctx);
         self.notify_ready_waiters();
     }
@@ -414,7 +408,7 @@ impl SessionActor {
     fn on_start_denied(&mut self, why: Error, ctx: &mut Ctx) {
         self.access_check.end_if_restored(&self.member);
         self.access_check.note_refused_start();
-        self.member.kafka_error = Some(why);
+        self.member.fail(why);
         self.fail_polls(ctx);
     }
 
@@ -574,7 +568,7 @@ impl SessionActor {
     /// Returns whether a revocation waits for the delivery acknowledgement of the response in
     /// flight, so that its records can be committed.
     fn revocation_awaits_ack(&self) -> bool {
-        let may_wait = match self.member.status {
+        let may_wait = match self.member.status() {
             AssignmentStatus::Rebalancing(since) => since.elapsed() < DELIVERY_ACK_TIMEOUT,
             AssignmentStatus::Joining | AssignmentStatus::Assigned => false,
         };
@@ -599,7 +593,7 @@ impl SessionActor {
             return None;
         }
         let awaits_group =
-            self.member.status != AssignmentStatus::Assigned && self.member.kafka_error.is_none();
+            self.member.status() != AssignmentStatus::Assigned && self.member.may_join();
         let is_quiet = !self.awaits_delivery_ack() && !awaits_group;
         self.phase
             .take_handover_if(|handover| is_quiet || handover.is_wait_over())
@@ -700,7 +694,7 @@ impl SessionActor {
                 self.notify_ready_waiters();
             }
             Outcome::AssignedManually(assigned) => self.apply_manual_assignment(assigned, ctx),
-            Outcome::Rejoined(Rejoined::Kept(connection)) => member.connection = Some(connection),
+            Outcome::Rejoined(Rejoined::Kept(connection)) => member.restore_connection(connection),
             Outcome::Rejoined(Rejoined::Replaced(new)) => {
                 new.apply(setup, member, &mut self.membership, polls);
                 self.partition_check.begin();
@@ -784,24 +778,21 @@ impl SessionActor {
     fn apply_opening(&mut self, opened: Opened, ctx: &mut Ctx) {
         match opened {
             Opened::Connected(connection) => {
-                self.member.kafka_error = None;
-                self.member.connection = Some(connection);
-                if let AssignmentMode::Assigned { partitions, .. } = &self.member.metadata.mode {
-                    self.member
-                        .ops
-                        .push_user(SessionOp::Assign(partitions.clone()));
+                self.member.connect(connection);
+                if let AssignmentMode::Assigned { partitions, .. } = &self.member.metadata().mode {
+                    let assign = SessionOp::Assign(partitions.clone());
+                    self.member.ops.push_user(assign);
                 }
             }
             Opened::WithoutTopics => {
-                self.member.status = AssignmentStatus::Assigned;
+                self.member.assign_nothing();
                 self.count_joining();
                 self.notify_ready_waiters();
             }
             Opened::WithoutKafkaUser(error) => {
-                if self.member.kafka_error.as_ref() != Some(&error) {
+                if self.member.fail(error.clone()) {
                     tracing::error!(parent: &self.setup.span, %error, "the session cannot be opened yet");
                 }
-                self.member.kafka_error = Some(error);
                 self.member.ops.retry_user(SessionOp::Open);
                 self.fail_polls(ctx);
                 self.notify_ready_waiters();
@@ -812,7 +803,7 @@ impl SessionActor {
     /// Gives the Kafka consumer partitions whose starts are known.
     fn apply_assignment(&mut self, found: FoundStarts, ctx: &mut Ctx) {
         self.polls.discard_gathered(&mut self.member);
-        let source = assignment::source(&self.member.metadata.mode);
+        let source = assignment::source(&self.member.metadata().mode);
         if !self.member.apply_assignment(found, source) {
             return;
         }
@@ -962,7 +953,7 @@ impl SessionActor {
 
     /// Returns whether the session must join as a new member, but its node has no lease for that.
     fn lacks_lease_to_join(&self) -> bool {
-        let connection = self.member.connection.as_ref();
+        let connection = self.member.connection();
         self.phase.is_serving()
             && self.setup.is_of_group(&self.member)
             && !self.setup.node_has_lease()
@@ -1001,7 +992,7 @@ impl SessionActor {
     /// If the network allows no new connections, a session may still have its old ones. Then it can
     /// read and commit, and the circuit breaker must not refuse that.
     fn check_outage(&self, ctx: &mut Ctx) {
-        if self.member.connection.is_none() || self.member.brokers_down {
+        if self.member.connection().is_none() || self.member.are_brokers_down() {
             return;
         }
         let Some(permit) = self
@@ -1025,7 +1016,7 @@ impl SessionActor {
     /// Checks whether a broker responds to the session's Kafka consumer.
     fn probe_broker(&self) -> BoxFuture<'static, bool> {
         let topic = self.setup.spec.topics.first();
-        match self.member.connection.clone() {
+        match self.member.connection().cloned() {
             Some(connection) => self.member.probe_broker(connection, topic),
             None => Box::pin(async { false }),
         }
@@ -1036,7 +1027,7 @@ impl SessionActor {
             .refresh_credentials(&self.setup, &self.member);
         self.access_check.end_if_restored(&self.member);
         // A session that is not running gets a new assignment first, which clears the error.
-        if self.is_running() && self.member.kafka_error.is_some() {
+        if self.is_running() && self.member.kafka_error().is_some() {
             let step = self.access_check.next_step(ConsumerState::of(&self.member));
             self.take_access_step(step, ctx);
         }
@@ -1057,7 +1048,7 @@ impl SessionActor {
             }
             Some(AccessStep::Restore) => {
                 tracing::info!(parent: &self.setup.span, "kafka no longer refuses the session");
-                self.member.kafka_error = None;
+                self.member.recover();
             }
             None => {}
         }
@@ -1092,7 +1083,7 @@ impl SessionActor {
             Some(CheckStep::RequestReport) => {
                 let request = partition_check::request_report(self.setup.clone());
                 self.spawn(ctx, request, |report, actor, ctx| {
-                    let known = &actor.member.metadata.known_topics;
+                    let known = &actor.member.metadata().known_topics;
                     let step = actor.partition_check.note_report(report, known);
                     actor.take_partition_step(step, ctx);
                 });

@@ -178,8 +178,8 @@ impl SessionActor {
         let Some(poll) = self.polls.current() else {
             return false;
         };
-        let is_rebalancing = matches!(self.member.status, AssignmentStatus::Rebalancing(_));
-        let connection = self.member.connection.as_ref();
+        let is_rebalancing = matches!(self.member.status(), AssignmentStatus::Rebalancing(_));
+        let connection = self.member.connection();
         let is_in_doubt = connection.is_some_and(|it| it.consumer.is_membership_in_doubt());
         let must_wait = is_in_doubt || (is_rebalancing && poll.kind().waits_for_rebalance());
         self.is_running()
@@ -397,8 +397,10 @@ impl SessionActor {
         let Some(poll) = self.polls.get(poll_id) else {
             return;
         };
-        let connection = match &self.member.connection {
-            Some(connection) if self.member.brokers_down && !poll.has_gathered() => connection,
+        let connection = match self.member.connection() {
+            Some(connection) if self.member.are_brokers_down() && !poll.has_gathered() => {
+                connection
+            }
             _ => return self.end_poll(poll_id),
         };
         let wait = poll.until_deadline().min(RECONNECT_TIME);
@@ -466,7 +468,7 @@ impl SessionActor {
 
     /// Fails all waiting polls if there is an error from Kafka.
     pub(super) fn fail_polls(&mut self, ctx: &mut Ctx) {
-        if let Some(error) = self.member.kafka_error.clone().map(SessionError::from) {
+        if let Some(error) = self.member.kafka_error().cloned().map(SessionError::from) {
             self.polls.refuse_queued(&error);
             self.refuse_current_poll(error, ctx);
         }

@@ -37,11 +37,11 @@ impl Accepted {
         member: &mut Member,
         membership: &mut Membership,
     ) -> FoundStarts {
-        member.metadata = SessionMetadata {
+        let metadata = SessionMetadata {
             pending_handover: None,
             ..self.metadata
         };
-        member.recreated_topics.extend(self.id_changes.recreated);
+        member.accept_metadata(metadata, self.id_changes.recreated);
         membership.confirm(self.member_id);
         self.found
     }
@@ -53,13 +53,13 @@ pub(in crate::session) fn start(
     membership: &Membership,
     mut partitions: Partitions,
 ) -> Option<OpFuture> {
-    let connection = member.connection.clone()?;
-    if member.metadata.mode == AssignmentMode::Subscribed {
+    let connection = member.connection().cloned()?;
+    if member.metadata().mode == AssignmentMode::Subscribed {
         partitions = member.keep_subscribed(&partitions);
     }
     let setup = setup.clone();
     let finder = member.finder();
-    let mut metadata = member.metadata.clone();
+    let mut metadata = member.metadata().clone();
     let member_id = connection.consumer.member_id();
     let is_confirmed = membership.is_confirmed(&member_id);
     let is_first = !membership.was_assigned();
@@ -139,7 +139,7 @@ pub(in crate::session) fn dismiss(
 ) {
     match op {
         QueuedMemberOp::User(SessionOp::Assign(_)) => {
-            if let Some(connection) = &member.connection {
+            if let Some(connection) = member.connection() {
                 decline(setup, connection);
             }
         }

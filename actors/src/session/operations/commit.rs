@@ -237,7 +237,7 @@ fn log_ends(
     offsets: &Offsets,
     deadline: Deadline,
 ) -> impl Future<Output = Offsets> + use<> {
-    let connection = member.connection.clone();
+    let connection = member.connection().cloned();
     let blocking = setup.env.kafka.blocking.clone();
     let positions = member.state.positions();
     let offsets = offsets.clone();
@@ -334,7 +334,7 @@ fn select_committable(member: &Member, offsets: &Offsets) -> Selection {
 }
 
 fn is_beyond_log(member: &Member, at: &TopicPartition, offset: Offset) -> bool {
-    let connection = member.connection.as_ref();
+    let connection = member.connection();
     let end = connection.and_then(|connection| connection.consumer.cached_end(at));
     end.is_some_and(|end| offset > end)
 }
@@ -342,7 +342,7 @@ fn is_beyond_log(member: &Member, at: &TopicPartition, offset: Offset) -> bool {
 /// Removes the offsets that an operator's reset has skipped.
 fn without_skipped(member: &Member, mut offsets: Offsets) -> Offsets {
     offsets.retain(|at, offset| {
-        let start = member.metadata.start_overrides.get(at);
+        let start = member.metadata().start_overrides.get(at);
         !start.is_some_and(|start| member.state.is_before_seek(at, start, *offset))
     });
     offsets
@@ -355,7 +355,7 @@ fn may_be_stale(member: &Member, at: &TopicPartition, offset: Offset) -> bool {
     if !member.state.has_reached(at, offset) && member.knows_former_topic(&at.topic) {
         return true;
     }
-    let start = member.metadata.start_overrides.get(at);
+    let start = member.metadata().start_overrides.get(at);
     start.is_some_and(|start| member.state.undoes_seek(at, start, offset))
 }
 

@@ -182,9 +182,9 @@ impl Finished {
 /// the consumer in between.
 fn leave(setup: &Setup, member: &Member, membership: &Membership, op: EndOp) -> OpFuture {
     let deadline = op.deadline;
-    let connection = member.connection.clone();
+    let connection = member.connection().cloned();
     // A consumer that Kafka refuses is not a member, and does not become one.
-    let may_join = member.kafka_error.is_none();
+    let may_join = member.may_join();
     let is_member = connection
         .as_ref()
         .is_some_and(|it| it.consumer.is_member());
@@ -215,7 +215,7 @@ fn leave(setup: &Setup, member: &Member, membership: &Membership, op: EndOp) -> 
 impl Left {
     /// Closes the Kafka consumer, and responds to the node. The actor must stop next.
     pub(in crate::session) fn apply(self, member: &mut Member, end_guard: &mut EndGuard) {
-        member.connection = None;
+        drop(member.take_connection());
         // When the reply arrives, the node must no longer list the session.
         end_guard.dismiss();
         let _ = self.op.reply.send(self.is_confirmed);

@@ -77,7 +77,7 @@ pub(in crate::session) fn start(
     member.skip_gaps();
     let reply = handover.reply;
     let deadline = reply.deadline;
-    let connection = match &member.connection {
+    let connection = match member.connection() {
         Some(connection) if membership.was_assigned() => connection.clone(),
         // The session has never had partitions: there is nothing to hand over.
         _ => {
@@ -116,7 +116,7 @@ impl Prepared {
     ) -> FollowUp {
         note_result(setup, member, CommitKind::Auto, &self.commit_result);
         let is_broken = |connection: &GroupConnection| connection.consumer.fatal_error().is_some();
-        if self.commit_result.is_fenced || member.connection.as_deref().is_some_and(is_broken) {
+        if self.commit_result.is_fenced || member.connection().is_some_and(|it| is_broken(it)) {
             self.reply.refuse(SessionError::NotOnThisNode);
             return FollowUp::Stop(EndReason::Fenced);
         }

@@ -62,7 +62,7 @@ impl Assigned {
         membership: &mut Membership,
     ) -> (FoundStarts, SessionReply<Assignment>) {
         member.replace_connection(self.prepared.connection);
-        member.metadata = self.prepared.metadata;
+        member.accept_metadata(self.prepared.metadata, []);
         membership.confirm(String::new());
         // These starts are in the registry as start overrides, so they need no commit.
         let found = FoundStarts {
@@ -85,13 +85,13 @@ pub(in crate::session) fn start(
     let deadline = reply.deadline;
     let next_revision = next_revision(member, membership, deadline);
     let before = Before {
-        connection: member.connection.clone(),
-        metadata: member.metadata.clone(),
+        connection: member.connection().cloned(),
+        metadata: member.metadata().clone(),
         uncommitted: member.pending_auto_commit(),
         seek_seq: member.state.seek_seq(),
         finder: member.finder(),
     };
-    let old = member.connection.clone();
+    let old = member.connection().cloned();
     Box::pin(async move {
         let revision = match next_revision.await {
             Ok(revision) => revision,
@@ -166,13 +166,13 @@ fn next_revision(
     membership: &Membership,
     deadline: Deadline,
 ) -> impl Future<Output = Result<u32, Error>> + use<> {
-    let last = match &member.metadata.mode {
+    let last = match &member.metadata().mode {
         AssignmentMode::Subscribed => u32::try_from(member.state.last_generation()).unwrap_or(0),
         AssignmentMode::Assigned { revision, .. } => *revision,
     };
     // A consumer that Kafka refuses never joins.
-    let awaits_join = last == 0 && membership.is_takeover() && member.kafka_error.is_none();
-    let connection = member.connection.clone();
+    let awaits_join = last == 0 && membership.is_takeover() && member.may_join();
+    let connection = member.connection().cloned();
     async move {
         match connection {
             Some(connection) if awaits_join => {

@@ -71,7 +71,7 @@ pub(in crate::session) enum Opened {
 /// Creates the Kafka consumer. That of a subscribed session begins to join its group.
 pub(in crate::session) fn start(setup: &Setup, member: &Member) -> OpFuture {
     let setup = setup.clone();
-    let mode = member.metadata.mode.clone();
+    let mode = member.metadata().mode.clone();
     let has_no_topics = setup.has_no_topics(member);
     Box::pin(async move {
         if has_no_topics {

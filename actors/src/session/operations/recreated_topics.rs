@@ -49,7 +49,7 @@ pub(in crate::session) fn current_ids(setup: &Setup, member: &mut Member) -> Opt
         kafka.refresh_topic_ids();
         return Some(CurrentIds::Cached(ids));
     }
-    let connection = member.connection.clone()?;
+    let connection = member.connection().cloned()?;
     let is_due = member.begin_topic_check(OWN_CHECK_INTERVAL);
     is_due.then(|| CurrentIds::Requested(member.finder().topic_ids(&connection, topics)))
 }

@@ -60,7 +60,7 @@ pub(in crate::session) fn start(
         return None;
     }
     // The old Kafka consumer is about to be fenced, which must not end the session.
-    let old = member.connection.take()?;
+    let old = member.take_connection()?;
     membership.begin_takeover();
     let setup = setup.clone();
     Some(Box::pin(async move {

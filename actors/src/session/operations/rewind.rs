@@ -103,7 +103,7 @@ impl Rewind {
 
 /// Completes pending auto-commits, and finds the starts of all partitions that wait for a rewind.
 pub(in crate::session) fn start(member: &mut Member) -> Option<OpFuture> {
-    let connection = member.connection.clone()?;
+    let connection = member.connection().cloned()?;
     member.ops.remove_user(|op| matches!(op, SessionOp::Rewind));
     let partitions = member.state.rewinding();
     let until = Instant::now() + REQUEST_TIMEOUT;
@@ -111,7 +111,7 @@ pub(in crate::session) fn start(member: &mut Member) -> Option<OpFuture> {
     let finder = member.finder();
     let metadata = SessionMetadata {
         pending_handover: None,
-        ..member.metadata.clone()
+        ..member.metadata().clone()
     };
     Some(Box::pin(async move {
         let commit_result = committing.await;

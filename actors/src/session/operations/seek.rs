@@ -58,7 +58,7 @@ pub(in crate::session) fn start(
             return None;
         }
     };
-    let connection = member.connection.clone()?;
+    let connection = member.connection().cloned()?;
     let requester = match what {
         Seek::Operator { expected, .. } => Requester::Operator(expected),
         Seek::Partitions(_) | Seek::Topic(..) => {
@@ -95,8 +95,7 @@ impl Recorded {
     /// Moves the positions, and responds to the client.
     pub(in crate::session) fn apply(self, member: &mut Member, polls: &mut Polls) {
         let offsets = self.start_overrides.map(|_, start| start.offset);
-        member.metadata.seek_seq = self.seq;
-        member.metadata.start_overrides.append(self.start_overrides);
+        member.record_seek(self.seq, self.start_overrides);
         let (_, revoked) = split_assigned(&member.state, &offsets);
         polls.discard_gathered(member);
         member.seek(offsets.clone(), self.seq);
@@ -131,7 +130,7 @@ fn targets(setup: &Setup, member: &Member, what: &Seek) -> Result<PartitionMap<S
             let assigned = member.state.partitions();
             if !assigned.topics().contains_key(topic) {
                 let count = member
-                    .metadata
+                    .metadata()
                     .initial_partition_counts
                     .get_key_value(topic);
                 return Err(Error::NotAssigned(Partitions::all_of(count)));

@@ -44,7 +44,7 @@ pub(in crate::session) fn start(
     change: Box<TopicChange>,
     reply: SessionReply<()>,
 ) -> Option<OpFuture> {
-    if *setup.spec != change.replaces || member.metadata.mode != AssignmentMode::Subscribed {
+    if *setup.spec != change.replaces || member.metadata().mode != AssignmentMode::Subscribed {
         // The request is sent again, and then finds the session as it is now.
         reply.refuse(SessionError::HandoverInProgress);
         return None;
@@ -94,12 +94,13 @@ impl Recorded {
         } else {
             Changed::Reopen
         };
-        let metadata = &mut member.metadata;
+        let mut metadata = member.metadata().clone();
         new.update_topics(
             &setup.spec.topics,
             &mut metadata.known_topics,
             &mut metadata.initial_partition_counts,
         );
+        member.accept_metadata(metadata, []);
         member.change_topics(&new.spec.topics, self.seq);
         let spec = Arc::make_mut(&mut setup.spec);
         spec.principal = new.spec.principal;
@@ -114,7 +115,7 @@ impl Recorded {
 /// Returns whether the Kafka consumer would read these topics. It would not if it has read a deleted
 /// topic of the same name, or if it already has partitions of one, which the group does not assign twice.
 fn can_read(member: &Member, added: &KnownTopics) -> bool {
-    let Some(connection) = &member.connection else {
+    let Some(connection) = member.connection() else {
         return true;
     };
     let former_ids = connection.topic_ids();

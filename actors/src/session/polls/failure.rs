@@ -25,7 +25,7 @@ pub(in crate::session) fn read_error(member: &Member) -> Option<Error> {
         return Some(error);
     }
     // After an empty response, the client may pause until the batch has lost its turn again.
-    let awaits_memory = member.connection.as_ref()?.consumer.awaits_memory();
+    let awaits_memory = member.connection()?.consumer.awaits_memory();
     awaits_memory.then_some(Error::LimitReached(Limit::LargeBatches))
 }
 

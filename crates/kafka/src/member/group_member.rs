@@ -4,23 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::BlockingPool;
-use sluice_types::{CreationStamp, OffsetReset, Offsets, Partitions, SeekSeq, TopicId, TopicName};
+use sluice_types::{
+    CreationStamp, OffsetReset, Offsets, PartitionMap, Partitions, SeekSeq, StartOverride, TopicId,
+    TopicName,
+};
 use tokio::time::Instant;
 
 use super::connection::GroupConnection;
 use super::fetch_buffer::{FetchBuffer, FetchSummary};
-use super::ops::{MemberOp, MemberOpQueue, QueuedRequest, RequestQueue};
+use super::ops::{MemberOp, MemberOpQueue};
 use super::start_finder::StartFinder;
 use super::state::SubscriptionState;
-use crate::client::{NONEXISTENT_TOPIC, code_to_error};
 use crate::{Error, Kafka, SessionMetadata};
 
-/// How long a broker may take to answer a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the brokers usually need at most to respond to the first fetch of an assignment.
 const FIRST_FETCH_TIME: Duration = Duration::from_secs(1);
 
@@ -54,16 +51,17 @@ pub enum AssignmentStatus {
 }
 
 /// A reader of partitions, as a member of a consumer group or without a group. `U` are the ops that
-/// only its user has.
+/// only its user has. Both users change it only through its methods and those of its three parts, so
+/// that a transition has the same rules for both.
 pub struct GroupMember<U> {
-    pub settings: MemberSettings,
+    pub(super) settings: MemberSettings,
     /// The metadata that decides where partitions start, besides the group's committed offsets.
-    pub metadata: SessionMetadata,
+    pub(super) metadata: SessionMetadata,
     /// `None` if the member's user remembers nothing of its group.
-    pub remembered_partitions: Option<RememberedPartitions>,
+    pub(super) remembered_partitions: Option<RememberedPartitions>,
     /// The Kafka consumer; `None` until there is one.
-    pub connection: Option<Arc<GroupConnection>>,
-    pub status: AssignmentStatus,
+    pub(super) connection: Option<Arc<GroupConnection>>,
+    pub(super) status: AssignmentStatus,
     pub state: SubscriptionState,
     /// Partitions that the group has assigned, but that are not read: the member has no subscription to
     /// their topics.
@@ -71,21 +69,21 @@ pub struct GroupMember<U> {
     pub fetch_buffer: FetchBuffer,
     pub ops: MemberOpQueue<U>,
     /// The error from Kafka that keeps the member from joining its group or from reading.
-    pub kafka_error: Option<Error>,
+    pub(super) kafka_error: Option<Error>,
     /// librdkafka has reported that all brokers are down, and no broker has answered since.
-    pub brokers_down: bool,
+    pub(super) brokers_down: bool,
     pub(super) assigned_at: Instant,
     /// When paused partitions were last resumed.
-    pub fetch_resumed_at: Option<Instant>,
+    pub(super) fetch_resumed_at: Option<Instant>,
     /// Topics that were created again, until their first assigned partitions have a start offset.
-    pub recreated_topics: BTreeSet<TopicName>,
+    pub(super) recreated_topics: BTreeSet<TopicName>,
     /// The Kafka consumer is seeking to other offsets.
     pub(super) is_reposition_running: bool,
     pub(super) blocking: BlockingPool,
     /// If it is set, topic ids are fetched with the node's own client, and otherwise through the
     /// member's connection.
     node_kafka: Option<Arc<Kafka>>,
-    pub span: tracing::Span,
+    pub(super) span: tracing::Span,
     pub(super) last_auto_commit: Instant,
     /// Partitions were assigned manually, and auto-commit has not run since.
     pub(super) needs_first_auto_commit: bool,
@@ -130,6 +128,69 @@ impl<U> GroupMember<U> {
         }
     }
 
+    #[must_use]
+    pub fn with_remembered_partitions(mut self, remembered: RememberedPartitions) -> Self {
+        self.remembered_partitions = Some(remembered);
+        self
+    }
+
+    pub fn settings(&self) -> &MemberSettings {
+        &self.settings
+    }
+
+    pub fn metadata(&self) -> &SessionMetadata {
+        &self.metadata
+    }
+
+    /// Returns the Kafka consumer; `None` until there is one.
+    pub fn connection(&self) -> Option<&Arc<GroupConnection>> {
+        self.connection.as_ref()
+    }
+
+    pub fn status(&self) -> AssignmentStatus {
+        self.status
+    }
+
+    /// Returns when paused partitions were last resumed.
+    pub fn fetch_resumed_at(&self) -> Option<Instant> {
+        self.fetch_resumed_at
+    }
+
+    pub fn span(&self) -> &tracing::Span {
+        &self.span
+    }
+
+    /// Gives the member its first Kafka consumer. What has kept it from getting one is over.
+    pub fn connect(&mut self, connection: Arc<GroupConnection>) {
+        self.kafka_error = None;
+        self.connection = Some(connection);
+    }
+
+    /// Takes the Kafka consumer away, so that its events no longer reach the member.
+    pub fn take_connection(&mut self) -> Option<Arc<GroupConnection>> {
+        self.connection.take()
+    }
+
+    /// Undoes [`take_connection`](Self::take_connection).
+    pub fn restore_connection(&mut self, connection: Arc<GroupConnection>) {
+        self.connection = Some(connection);
+    }
+
+    /// Gives a member without topics its empty assignment, for which it needs no group.
+    pub fn assign_nothing(&mut self) {
+        self.status = AssignmentStatus::Assigned;
+    }
+
+    /// Takes over the metadata that an op has confirmed, with the topics that it has found recreated.
+    pub fn accept_metadata(
+        &mut self,
+        metadata: SessionMetadata,
+        recreated: impl IntoIterator<Item = TopicName>,
+    ) {
+        self.metadata = metadata;
+        self.recreated_topics.extend(recreated);
+    }
+
     /// Returns whether the member has an assignment, which may be empty.
     pub fn is_assigned(&self) -> bool {
         self.status != AssignmentStatus::Joining
@@ -158,49 +219,6 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// Checks whether a broker answers the member's Kafka consumer. It asks for the metadata of
-    /// `topic`, and is false without one.
-    pub fn probe_broker(
-        &self,
-        connection: Arc<GroupConnection>,
-        topic: Option<&TopicName>,
-    ) -> BoxFuture<'static, bool> {
-        let topic = topic.cloned();
-        let probe = move |topic| connection.consumer.probe(&topic, PROBE_TIMEOUT);
-        let probing = self.blocking.run(move || topic.is_some_and(probe));
-        probing
-            .map(|is_reachable| is_reachable.unwrap_or(false))
-            .boxed()
-    }
-
-    /// Notes an error that librdkafka has reported. Returns its code if Kafka refuses the member.
-    pub fn note_error(&mut self, code: Option<Code>, reason: &str) -> Option<Code> {
-        let code = code?;
-        self.brokers_down |= code == Code::AllBrokersDown;
-        let is_refusal = match code {
-            Code::InconsistentGroupProtocol
-            | Code::GroupIdNotFound
-            | Code::GroupAuthorizationFailed => self.settings.has_group,
-            Code::TopicAuthorizationFailed
-            | Code::Authentication
-            | Code::SaslAuthenticationFailed => true,
-            _ => is_join_refusal(code) && reason.starts_with("JoinGroup failed"),
-        };
-        (is_refusal && !reason.contains(NONEXISTENT_TOPIC)).then_some(code)
-    }
-
-    /// Returns the error for a code that [`note_error`](Self::note_error) has returned. Brokers
-    /// also refuse an expired token. Then the error says why there is no new one.
-    pub fn refusal_error(&self, code: Code) -> Error {
-        if is_join_refusal(code) {
-            return Error::JoinRefused(code.to_string());
-        }
-        let is_login = matches!(code, Code::Authentication | Code::SaslAuthenticationFailed);
-        let connection = self.connection.as_ref().filter(|_| is_login);
-        let token = connection.map_or(Ok(()), |connection| connection.consumer.check_token());
-        token.err().unwrap_or_else(|| code_to_error(code))
-    }
-
     /// Applies the summary of a fetch of records to the member's state.
     pub fn note_fetched(&mut self, summary: FetchSummary) {
         if summary.has_records {
@@ -209,16 +227,6 @@ impl<U> GroupMember<U> {
         }
         if summary.has_out_of_range {
             self.ops.push_reset(self.state.partitions());
-        }
-    }
-
-    /// Returns the error for a request of this queue whose deadline has passed.
-    pub fn overdue_error(&self, queue: &RequestQueue<impl QueuedRequest>) -> Error {
-        match &self.kafka_error {
-            Some(error) => error.clone(),
-            None if self.brokers_down => no_broker_error(),
-            None if self.is_assigned() && !queue.awaits_retry() => Error::KafkaTimeout,
-            None => Error::Rebalancing,
         }
     }
 
@@ -247,6 +255,12 @@ impl<U> GroupMember<U> {
         self.fetch_resumed_at = Some(Instant::now());
         self.read_again(evicted);
         true
+    }
+
+    /// Notes where partitions start when they are assigned, after the registry has stored a seek.
+    pub fn record_seek(&mut self, seq: SeekSeq, starts: PartitionMap<StartOverride>) {
+        self.metadata.seek_seq = seq;
+        self.metadata.start_overrides.append(starts);
     }
 
     /// Moves the positions to these offsets.
@@ -313,23 +327,4 @@ impl<U> GroupMember<U> {
         self.state
             .partitions_where(|partition| partition.was_never_committed())
     }
-}
-
-/// Returns whether this error of a `JoinGroup` request lasts until Kafka's settings or the group
-/// change. librdkafka keeps trying.
-fn is_join_refusal(code: Code) -> bool {
-    matches!(
-        code,
-        Code::GroupMaxSizeReached
-            | Code::InvalidSessionTimeout
-            | Code::InvalidGroupId
-            | Code::InvalidRequest
-            | Code::PolicyViolation
-            | Code::UnsupportedVersion
-    )
-}
-
-/// Returns the error of requests that wait while no broker responds.
-pub fn no_broker_error() -> Error {
-    Error::KafkaUnavailable("no broker can be reached".to_owned())
 }

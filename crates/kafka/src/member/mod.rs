@@ -12,6 +12,7 @@
 //!      state/, start.rs (no I/O)     connection.rs, start_finder.rs
 //!
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
+//!   failures.rs      why Kafka does not serve the member
 //!   cursor.rs        the positions as the text that clients get
 //!   transaction.rs   commits offsets together with their output
 //!   topic_ids.rs     detects topics that were created again
@@ -26,6 +27,7 @@ mod assignment;
 mod commits;
 mod connection;
 mod cursor;
+mod failures;
 mod fetch_buffer;
 mod group_member;
 mod ops;
@@ -47,10 +49,10 @@ pub use commits::{
 };
 pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
+pub use failures::no_broker_error;
 pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
     AssignmentStatus, GroupMember, MemberSettings, RememberedPartitions, TopicIdsResult,
-    no_broker_error,
 };
 pub use ops::{
     MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition,

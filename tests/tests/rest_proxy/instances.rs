@@ -268,7 +268,7 @@ async fn an_offset_in_a_partition_that_a_member_does_not_hold_is_confirmed_only_
 }
 
 #[tokio::test]
-async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_start_it_over() {
+async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_move_it_back() {
     let topic = TestTopic::create(2).await;
     let first = Instance::create(topic.client(), json!({"auto.commit.enable": false})).await;
     let settings = json!({"auto.commit.enable": false});
@@ -285,18 +285,27 @@ async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_
         let own = first.get("/assignments").await.expect(200)["partitions"].clone();
         let other = second.get("/assignments").await.expect(200)["partitions"].clone();
         let is_shared = [&own, &other].map(|it| it.as_array().unwrap().len()) == [1, 1];
-        let foreign = other[0]["partition"].clone();
+        let foreign = other[0]["partition"].as_u64().unwrap_or_default() as usize;
         is_shared.then_some(foreign).ok_or((own, other))
     })
     .await;
-    let commit = async |offset: i64| {
-        let at = json!({"topic": topic.name(), "partition": foreign, "offset": offset});
-        first.post("/offsets", json!({"offsets": [at]})).await
-    };
-    commit(0).await.expect(200);
-    expect_error(commit(-1).await, 500, 50002);
-    expect_error(commit(4).await, 500, 50002);
-    assert_eq!(committed(&topic, &first).await, [3, 3]);
+    let at = |partition, offset: i64| json!({"topic": topic.name(), "partition": partition, "offset": offset});
+    let commit =
+        async |offsets: &[Value]| first.post("/offsets", json!({"offsets": offsets})).await;
+    let own = 1 - foreign;
+
+    let progress_with_leftover = [at(own, 3), at(foreign, 0)];
+    commit(&progress_with_leftover).await.expect(200);
+    commit(&progress_with_leftover).await.expect(200);
+    for refused in [
+        vec![at(foreign, 0)],
+        vec![at(foreign, 4)],
+        vec![at(own, 4), at(foreign, -1)],
+        vec![at(own, 1), at(foreign, 1)],
+    ] {
+        expect_error(commit(&refused).await, 500, 50002);
+    }
+    assert_eq!(committed(&topic, &first).await[foreign], 3);
 }
 
 #[tokio::test]

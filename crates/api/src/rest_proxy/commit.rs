@@ -4,7 +4,9 @@
 //! |---|---|
 //! | holds | committed by the session |
 //! | does not hold, and it is no member of its group | passed to Kafka, which takes it if the group is empty |
-//! | does not hold, although it is a member | left to the partition's owner, and confirmed only if it adds nothing to the group's commits |
+//! | does not hold, although it is a member | left to the partition's owner, and confirmed only if it is a leftover that the group's commits cover |
+
+use std::cmp::Ordering;
 
 use sluice_actors::{Commit, SessionError};
 use sluice_kafka::Error as KafkaError;
@@ -76,31 +78,69 @@ impl OwnerCall for SentOffsets {
         let session = here.target;
         let settings = settings_of(session)?;
         let what = self.to_commit(settings)?;
-        let mut remaining = match &what {
+        let sent = match &what {
             Commit::Held(sent) | Commit::Incremented(sent) if sent.is_empty() => {
                 return Ok(settings.server);
             }
             Commit::Held(sent) | Commit::Incremented(sent) => sent.clone(),
             _ => Offsets::new(),
         };
+        let is_member = !is_assigned(session) && !session.handle().spec().topics.is_empty();
+        let mut stored_before = None;
+        if is_member && !not_held(session, sent.clone()).await?.is_empty() {
+            stored_before = Some(stored_offsets(&here, &sent).await?);
+        }
         let committed = commit_held(&here, what).await?;
+        let mut remaining = sent.clone();
         remaining.retain(|at, _| !committed.contains(at));
-        if remaining.is_empty() {
-            return Ok(settings.server);
-        }
         // In its own partitions, the session leaves out only what a reset or a new topic has replaced.
-        let held = session.handle().assignment().await?.assignment;
-        remaining.retain(|at, _| !held.contains(at));
+        let remaining = not_held(session, remaining).await?;
         if remaining.is_empty() {
             return Ok(settings.server);
         }
-        if is_assigned(session) || session.handle().spec().topics.is_empty() {
+        if !is_member {
             commit_from_outside(&here, remaining).await?;
-        } else {
-            require_reached(&here, &remaining, self.starts_over()).await?;
+            return Ok(settings.server);
         }
+        let stored = match stored_before {
+            Some(stored) => stored,
+            None => stored_offsets(&here, &sent).await?,
+        };
+        let may_have_leftovers = !self.starts_over() && is_progress(&committed, &stored);
+        require_reached(session, &remaining, &stored, may_have_leftovers)?;
         Ok(settings.server)
     }
+}
+
+/// Returns those of the offsets whose partitions the session does not hold.
+async fn not_held(session: &LocalSession, mut offsets: Offsets) -> Result<Offsets, Problem> {
+    if !offsets.is_empty() {
+        let held = session.handle().assignment().await?.assignment;
+        offsets.retain(|at, _| !held.contains(at));
+    }
+    Ok(offsets)
+}
+
+/// Returns the group's commits in the partitions of `sent` that the caller may know of.
+async fn stored_offsets(here: &Here<'_, ToInstance>, sent: &Offsets) -> Result<Offsets, Problem> {
+    let group = here.target.handle().spec().group_id.clone();
+    let partitions = sent.iter().map(|(at, _)| at);
+    let visible = partitions.filter(|at| is_visible(here, at)).collect();
+    let stored = admin_of(here).committed(group, Some(visible)).await?;
+    Ok(stored.map(|_, (offset, _)| *offset))
+}
+
+/// Returns whether a commit in the instance's own partitions reports its progress, or repeats such a
+/// report. Otherwise the client wants to move its group back.
+fn is_progress(committed: &Offsets, stored: &Offsets) -> bool {
+    let changes = || {
+        committed
+            .iter()
+            .map(|(at, new)| Some(new).cmp(&stored.get(&at)))
+    };
+    let advances = changes().any(Ordering::is_gt);
+    let is_repeat = !committed.is_empty() && changes().all(Ordering::is_eq);
+    advances || is_repeat
 }
 
 /// Has the session commit in the partitions that it holds. Returns what it has committed.
@@ -161,20 +201,18 @@ async fn require_existing(admin: &Admin<'_>, offsets: &Offsets) -> Result<(), Ka
 ///
 /// kafka-bridge-client sends the last offset of every partition that it has ever read. Kafka would store
 /// them, and so undo the commits of the partitions' owners. Refusing them would fail all its commits
-/// after a rebalance. So an offset below the group's is refused only if it cannot be such a leftover.
-async fn require_reached(
-    here: &Here<'_, ToInstance>,
+/// after a rebalance. So an offset below the group's counts as such a leftover, but only beside progress
+/// in the instance's own partitions.
+fn require_reached(
+    session: &LocalSession,
     offsets: &Offsets,
-    starts_over: bool,
+    stored: &Offsets,
+    may_have_leftovers: bool,
 ) -> Result<(), Problem> {
-    let spec = here.target.handle().spec();
-    let group = spec.group_id.clone();
-    let partitions = offsets.iter().map(|(at, _)| at);
-    let visible = partitions.filter(|at| is_visible(here, at)).collect();
-    let stored = admin_of(here).committed(group, Some(visible)).await?;
+    let spec = session.handle().spec();
     let is_reached = |at: &TopicPartition, sent: Offset| match stored.get(at) {
-        Some((offset, _)) if starts_over || !spec.topics.contains(&at.topic) => *offset == sent,
-        Some((offset, _)) => *offset >= sent,
+        Some(offset) if may_have_leftovers && spec.topics.contains(&at.topic) => *offset >= sent,
+        Some(offset) => *offset == sent,
         None => false,
     };
     let Some((at, _)) = offsets.iter().find(|(at, sent)| !is_reached(at, **sent)) else {

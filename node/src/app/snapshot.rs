@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use sluice_calls::peer::Forward;
 use sluice_calls::problem::Code;
-use sluice_cluster::peers::Peers;
 use sluice_http::state::AppState;
 use sluice_http::tls::TlsMetrics;
 use sluice_monitor::{NodeSnapshot, RequestErrors};

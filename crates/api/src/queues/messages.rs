@@ -14,7 +14,7 @@ use super::command::{ToQueue, run_authorized};
 use super::selector::{check_selector, job_position, key_base64, page_request, take_selector};
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue};
 use crate::prelude::*;
-use sluice_queues::{ActionResult, JobPosition, PageRequest, ResultPage};
+use sluice_queues::{JobPosition, PageRequest, ResultPage};
 
 operation! {
     /// Looks up messages by position, key, tenant, time, reason or state.
@@ -283,7 +283,7 @@ impl OwnerCall for Intervene {
     const EFFECT: Effect = Effect::WriteOnce;
 
     type To = ToQueue;
-    type Output = ActionResult;
+    type Output = sluice_queues::ActionResult;
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
         let it = self.clone();

@@ -11,6 +11,7 @@ use sluice_cluster::queues::{QueueTemplate, Receive};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::input::FieldErrors;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
+use sluice_queues::Outcome;
 use sluice_queues::{Action, Receipt};
 use sluice_types::{Format, QueueName, QueueSpec};
 
@@ -286,4 +287,18 @@ proptest! {
         assert_parsed_or_refused(finish::<ReleaseRequest>(body.clone()));
         assert_parsed_or_refused(configuration(body));
     }
+}
+
+#[test]
+fn the_messages_of_a_deleted_queue_are_expired_whichever_node_finds_that() {
+    let found_here = Problem::from(sluice_cluster::queues::Error::NotFound);
+    let found_by_owner = serde_json::from_value(json!(found_here)).unwrap();
+    for problem in [found_here, found_by_owner] {
+        assert_eq!(super::finish::outcome_after(&problem), Outcome::Expired);
+    }
+    let unknown = sluice_calls::problem::outcome_unknown();
+    assert_eq!(
+        super::finish::outcome_after(&unknown),
+        Outcome::NotConfirmed
+    );
 }

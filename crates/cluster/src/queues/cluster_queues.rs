@@ -67,7 +67,7 @@ pub(super) struct Inner {
 /// The configuration and the revision of a queue, as the registry has them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KnownQueue {
-    pub(crate) revision: QueueRevision,
+    pub revision: QueueRevision,
     pub spec: Arc<QueueSpec>,
 }
 

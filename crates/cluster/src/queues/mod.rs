@@ -33,5 +33,5 @@ pub use finish::{Actions, Finish, FinishQuery, QueueAddress};
 pub use owner_change::{CapacityQuery, MoveError, MoveRefusal, QueueCapacity};
 pub use owning::{QueueStatuses, StatusQuery, StorageFactory};
 pub use rights::{QueueAccess, configure_rights, push_rights};
-pub use running::RunningQueue;
+pub use running::{Revisions, RunningQueue};
 pub use sluice_queues::PutMode;

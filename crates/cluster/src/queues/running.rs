@@ -22,7 +22,7 @@ pub struct RunningQueue {
     pub queue: Queue,
     /// The revision that the queue had when this clone was made. Reading it needs no lock.
     pub(super) revision: QueueRevision,
-    pub(crate) revisions: Arc<Revisions>,
+    pub revisions: Arc<Revisions>,
 }
 
 impl RunningQueue {
@@ -43,7 +43,7 @@ impl RunningQueue {
 
 /// The revisions that an open queue has been given.
 #[derive(Default)]
-pub(crate) struct Revisions {
+pub struct Revisions {
     topics: Mutex<BTreeSet<TopicName>>,
     /// The last one that has added a topic. The first counts as such, because a new owner does not know
     /// the earlier ones. Requests hold the lock while they are polled.

@@ -24,7 +24,6 @@ use tracing::Span;
 use super::events::{Events, Framing};
 use super::list::Entry;
 use crate::connection::SendState;
-use crate::service::log_problem;
 use crate::state::AppState;
 use sluice_calls::problem::{Code, Problem};
 
@@ -154,7 +153,7 @@ impl EventBody {
                 if problem.code == Code::ShuttingDown {
                     last.push_end(code, None);
                 } else {
-                    self.stream.span.in_scope(|| log_problem(&problem));
+                    self.stream.span.in_scope(|| problem.log());
                     last.push_problem(&problem);
                 }
                 code

@@ -8,7 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use sluice_runtime::Reservation;
 use sluice_types::Limit;
 
-use super::body::body_too_large;
+use sluice_calls::problem::body_too_large;
 use sluice_calls::problem::{Code, Problem};
 
 /// How many bytes are decompressed before the limits are checked again.

@@ -274,7 +274,7 @@ macro_rules! operation {
             ][0],
             errors: {
                 #[allow(unused_imports, reason = "not every route has its own errors")]
-                use $sluice_calls::problem::Code::*;
+                use sluice_calls::problem::Code::*;
                 $errors
             },
             handler: |request| Box::pin($serve(request, $handler)),

@@ -27,7 +27,8 @@ fn lost_orders() -> Response {
     Err(Error::AccessDenied(AccessDenied {
         principal: "billing".parse().unwrap(),
         missing: vec![Right::Read("orders".parse().unwrap())],
-    }))
+    })
+    .into())
 }
 
 impl Scene {
@@ -144,7 +145,10 @@ fn a_principal_at_its_limit_gets_a_session_when_another_one_ends() {
             principal: "billing".parse().unwrap(),
             limit: 1,
         };
-        assert_eq!(scene.subscribe_for("billing", "second"), Err(limit_reached));
+        assert_eq!(
+            scene.subscribe_for("billing", "second"),
+            Err(limit_reached.into())
+        );
         // The same subscribe again finds the session that exists.
         scene.subscribe_for("billing", "c").unwrap();
         scene.subscribe_for("shop", "other").unwrap();
@@ -161,7 +165,7 @@ fn a_shared_session_counts_for_the_principal_that_has_created_it() {
         let [first, second] = ["a", "b"].map(|it| format!("{}{it}", ConsumerId::SHARED_PREFIX));
         scene.subscribe_for("billing", &first).unwrap();
         let refused = scene.subscribe_for("billing", &second);
-        assert!(matches!(refused, Err(Error::SessionLimitReached { .. })));
+        assert_eq!(refused.unwrap_err().code, Code::SessionLimitReached);
         // It belongs to nobody, so others can use it, and what `billing` may do does not matter.
         scene.subscribe_for("shop", &first).unwrap();
         scene.subscribe_for("shop", &second).unwrap();

@@ -17,7 +17,7 @@ impl Scene {
         Vec::from_iter((0..count).map(|_| self.send(request().by(&caller))))
     }
 
-    fn errors_of(&mut self, subscribes: Vec<JoinHandle<Response>>) -> Vec<Error> {
+    fn errors_of(&mut self, subscribes: Vec<JoinHandle<Response>>) -> Vec<Problem> {
         let responses = subscribes.into_iter().map(|it| self.wait_for(it));
         responses.filter_map(Result::err).collect()
     }
@@ -30,7 +30,7 @@ fn subscribes_that_wait_for_half_of_their_time_are_refused_and_create_nothing() 
         let errors = scene.errors_of(scene.burst("shop", "orders", 200));
         // Four in each of 15 seconds.
         assert_eq!(scene.registry().owned_count(&incarnation(0)), 60);
-        let refusal = Error::from(sluice_kafka::Error::LimitReached(Limit::NewSessions));
+        let refusal = Problem::from(Limit::NewSessions);
         assert_eq!(errors, vec![refusal; 140]);
     });
 }

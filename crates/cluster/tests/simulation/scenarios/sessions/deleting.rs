@@ -88,10 +88,10 @@ fn a_delete_at_any_moment_ends_what_the_subscribe_before_it_creates() {
             let subscribing = scene.send(subscribe());
             scene.run_for(delay);
             let deleted = scene.request(delete().by(caller));
-            assert!(matches!(deleted, Ok(_) | Err(Error::ConsumerNotFound)));
+            assert!(deleted.is_ok() || deleted == Err(Error::ConsumerNotFound.into()));
             assert!(!scene.is_active());
             let subscribed = scene.wait_for(subscribing);
-            assert!(matches!(subscribed, Ok(_) | Err(Error::OwnerUnavailable)));
+            assert!(subscribed.is_ok() || subscribed == Err(Error::OwnerUnavailable.into()));
             assert!(!scene.is_active());
         });
     });

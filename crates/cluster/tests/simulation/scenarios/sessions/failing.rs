@@ -45,8 +45,7 @@ fn a_session_that_keeps_failing_expires_when_its_client_is_silent() {
         let failing_until = now() + ms(8_000);
         while now() < failing_until {
             let error = scene.request(poll().within(ms(1_000))).unwrap_err();
-            let failed = Error::Session(SessionError::SessionFailed);
-            assert!([failed, Error::OwnerUnavailable].contains(&error));
+            assert!([Code::SessionFailed, Code::OwnerUnavailable].contains(&error.code));
         }
         scene.run_for(ms(5_900));
         assert!(scene.is_active());

@@ -36,7 +36,7 @@ use crate::client::{self, LONG_TIMEOUT, Tolerance};
 use crate::cluster::{Cluster, TICK, now};
 use crate::network::{network, number_at};
 use crate::node::{Node, name};
-use crate::requests::{Action, Failure, Kind, Request, route_call};
+use crate::requests::{Action, Kind, Request, route_call};
 use crate::script::{Record, Step, hold, release, script};
 use crate::session::{Host, Session};
 use crate::{ms, simulate};

@@ -15,11 +15,7 @@ impl Scene {
     fn assert_outcome_unknown(&mut self, deleting: JoinHandle<Response>) {
         let began_at = now();
         let deleted = self.wait_for(deleting);
-        let Err(Error::Session(SessionError::Kafka(sluice_kafka::Error::OutcomeUnknown(_)))) =
-            deleted
-        else {
-            panic!("{deleted:?}");
-        };
+        assert_eq!(deleted.unwrap_err().code, Code::OutcomeUnknown);
         // The deadline of the request would cause the same error.
         assert!(now() - began_at < ms(20_000));
     }

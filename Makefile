@@ -8,6 +8,7 @@ BENCH = $(CARGO) run --release --locked --package sluice-bench --
 # The formatters and linters for everything but Rust.
 RUFF = $(TOOLS)/python/bin/ruff
 BIOME = $(TOOLS)/biome/node_modules/.bin/biome
+TSC = $(TOOLS)/typescript/node_modules/.bin/tsc
 SHFMT = $(TOOLS)/shfmt --indent 2
 LINTERS = $(TOOLS)/python $(TOOLS)/biome $(TOOLS)/shfmt
 SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
@@ -209,6 +210,10 @@ $(TOOLS)/biome:
 	$(call needs,npm,Node 20 or newer)
 	npm install --prefix $@ --ignore-scripts --no-audit --no-fund @biomejs/biome@2.6.12
 
+$(TOOLS)/typescript:
+	$(call needs,npm,Node 20 or newer)
+	npm install --prefix $@ --ignore-scripts --no-audit --no-fund typescript@5.9.3
+
 # The tools for the checks, each in the version that .ci/tools defines.
 $(TOOLS)/go: .ci/tools/go.mod .ci/tools/go.sum .ci/tools/extensions/main.go
 	cd .ci/tools && go build -o $(CURDIR)/$(TOOLS)/bin/ tool ./extensions
@@ -232,10 +237,11 @@ fmt: $(LINTERS) ## check the format of all code (Python, Node, Go)
 	$(SHFMT) --diff $(SHELL_SCRIPTS)
 	gofmt -d .ci examples tests | (! grep .)
 
-lint: $(LINTERS) ## lint all code but Rust: console, clients, examples, scripts (Python, Node, Go; Debian: shellcheck)
+lint: $(LINTERS) $(TOOLS)/typescript ## lint all code but Rust: console, clients, examples, scripts (Python, Node, Go; Debian: shellcheck)
 	$(call needs,shellcheck,the Debian package shellcheck)
 	$(RUFF) check --no-cache
 	$(BIOME) lint --error-on-warnings
+	$(TSC) --project crates/api/src/console/page
 	shellcheck $(SHELL_SCRIPTS)
 	go vet -C examples/go ./...
 	go vet -C tests/checks/push ./...

@@ -165,6 +165,7 @@ class Incidents:
         page.sees("1 record skipped, 0 repeated.", within="dialog")
         page.confirm("Skip the record at offset 17?")
         page.sees("Committed offset\n18", without=FAILURE)
+        page.close("The offsets are reset")
 
     def terminal_shows(self, line, *texts, status=0):
         url, key = self.harness.nodes[1].admin_url, self.keys["viewer"]

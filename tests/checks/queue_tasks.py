@@ -4,6 +4,7 @@ job, sort out dead letters, replay, cancel an import, and hand the group back.""
 import time
 
 import live
+from console import KEYS, MARKUP
 from live import Failure, say
 
 TOPICS = {"bills": 1}
@@ -42,9 +43,9 @@ class Worker:
         live.wait(f"{action} succeeds", lambda: self.clients.ask(f"queues/bills/{action}", body), 60)
 
 
-def check(harness, clients, page, keys, markup):
+def check(harness, clients, page):
     say("the tasks of a queue")
-    headers = {"Authorization": f"Bearer {keys['on-call']}"}
+    headers = {"Authorization": f"Bearer {KEYS['on-call']}"}
     url = f"{harness.nodes[0].admin_url}/api"
     began = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() - 60))
 
@@ -61,8 +62,8 @@ def check(harness, clients, page, keys, markup):
     worker = Worker(clients, "billing-1")
     find_order(page, worker, produce)
     produce("hung")
-    free_hung_job(page, Worker(clients, f"w{markup}"), worker)
-    sort_dead_letters(page, worker, produce, markup)
+    free_hung_job(page, Worker(clients, f"w{MARKUP}"), worker)
+    sort_dead_letters(page, worker, produce)
     replay(page, worker, began)
     page.open("events?queue=bills", "Queue created", "Queue paused", "Queue resumed", "on-call has started the replay")
     page.sees("Message taken back", "Messages cancelled", "selected by state")
@@ -128,13 +129,13 @@ def free_hung_job(page, hung, worker):
     worker.finish("ack", worker.expect("hung"))
 
 
-def sort_dead_letters(page, worker, produce, markup):
+def sort_dead_letters(page, worker, produce):
     produce(*(f"card-{number}" for number in range(DECLINED)))
     worker.finish("reject", worker.receive(DECLINED), reason="The card was declined")
     produce("odd-1", "odd-2")
-    worker.finish("reject", worker.receive(2), reason=markup)
+    worker.finish("reject", worker.receive(2), reason=MARKUP)
     page.use(".tabs a", "Dead letters")
-    page.sees(f"The card was declined\t{DECLINED}\t", "<b *\t2\t", markup, '{"bill":"odd-1"', without="card-0\t")
+    page.sees(f"The card was declined\t{DECLINED}\t", "<b *\t2\t", MARKUP, '{"bill":"odd-1"', without="card-0\t")
     page.look("dead-letters")
     page.use(".pager button", "Next")
     page.sees("card-0\t", without="odd-1")

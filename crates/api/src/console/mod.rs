@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = files![
     "app.js",
     "data.js",
     "dead-letters.js",
+    "dialog.js",
     "groups.js",
     "icon.svg",
     "message.js",

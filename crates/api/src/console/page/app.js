@@ -1,6 +1,7 @@
 // The frame of the console: signing in, navigation, and the choice of the view.
 
 import { currentRoute, get, isTeam, link, user } from './data.js';
+import { DialogOutlet } from './dialog.js';
 import { Group, Groups } from './groups.js';
 import { Message } from './message.js';
 import { Events, Overview } from './overview.js';
@@ -76,7 +77,8 @@ function Console() {
         <button class="quiet" aria-label="Switch between light and dark" onClick=${toggleTheme}>${icon('theme')}</button>
       </footer>
     </aside>
-    <main ref=${main} tabindex="-1"><${View} key="${route.view}/${route.name}" ...${route} /></main>`;
+    <main ref=${main} tabindex="-1"><${View} key="${route.view}/${route.name}" ...${route} /></main>
+    <${DialogOutlet} />`;
 }
 
 function SignIn({ error }) {

@@ -3,6 +3,11 @@
 
 import { useEffect, useState } from './preact.js';
 
+/**
+ * @typedef {{method?: string, body?: any, signal?: AbortSignal, accept?: string}} ApiRequest
+ * @typedef {Error & {status?: number, isProblem?: boolean, fields?: {field: string, message: string}[]}} Failure
+ */
+
 /** In milliseconds. */
 const READ_TIMEOUT = 8000;
 /** How long a request waits that lacked a right, in milliseconds. Each attempt is a line in the audit log. */
@@ -10,7 +15,10 @@ const FORBIDDEN_INTERVAL = 60000;
 /** The shortest interval of a team's requests, in milliseconds. Many teams keep a page open, and the requests count in their limits. */
 const TEAM_INTERVAL = 5000;
 
-/** Who uses the page. `me` is the response of `GET /api/whoami`. */
+/**
+ * Who uses the page. `me` is the response of `GET /api/whoami`.
+ * @type {{key: string | null, credentials: RequestCredentials, me: any}}
+ */
 export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
 
 /** Whether the page is on the client port, which shows only what the user's rights cover, and has no requests about nodes. */
@@ -19,7 +27,11 @@ export const isTeam = () => user.me?.port === 'client_port';
 /** `isProblem` says whether the error is a response from Sluice. */
 const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });
 
-/** Sends a request and returns the response. Throws a `failure` unless it has succeeded. */
+/**
+ * Sends a request and returns the response. Throws a `Failure` unless it has succeeded.
+ * @param {string} path
+ * @param {ApiRequest} [request]
+ */
 export async function send(path, { method = 'GET', body, signal, accept = 'application/json' } = {}) {
   const headers = { accept };
   if (user.key) headers.authorization = `Bearer ${user.key}`;
@@ -31,6 +43,7 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   const error = failure(problem.detail ?? `The request failed with status ${response.status}.`, response.status, Boolean(problem.code));
+  error.fields = problem.errors;
   if (error.status === 401 && user.me) document.dispatchEvent(new CustomEvent('refused', { detail: error.message }));
   throw error;
 }
@@ -61,6 +74,10 @@ export function withQuery(path, parameters = {}) {
   return query.size ? `${path}?${query}` : path;
 }
 
+/**
+ * @param {string} path
+ * @param {ApiRequest} [request]
+ */
 export function curl(path, { method = 'GET', body } = {}) {
   const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
   return [
@@ -78,6 +95,9 @@ export function curl(path, { method = 'GET', body } = {}) {
  * Gets a path again and again while the page is visible. Returns `{path, data, error, at, isStale}`. If the
  * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing. With `read`, that function
  * gets the data, and those of another path are never returned.
+ * @param {string | null} path
+ * @param {number} [interval]
+ * @param {((path: string) => Promise<any>) | null} [read]
  */
 export function useData(path, interval = 2000, read = null) {
   const [state, setState] = useState({});
@@ -115,6 +135,17 @@ export function useData(path, interval = 2000, read = null) {
     };
   }, [path]);
   return read && state.path !== path ? { path } : { ...state, path };
+}
+
+/** Whether the tab is visible. A hidden one must close its streams, because all tabs share six connections to a node. */
+export function useIsVisible() {
+  const [isVisible, setVisible] = useState(!document.hidden);
+  useEffect(() => {
+    const update = () => setVisible(!document.hidden);
+    document.addEventListener('visibilitychange', update);
+    return () => document.removeEventListener('visibilitychange', update);
+  }, []);
+  return isVisible;
 }
 
 /** Returns the URL of a view, or of one object in it. */

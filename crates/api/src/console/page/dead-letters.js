@@ -1,9 +1,10 @@
 // The open dead letters of a queue: counted by the kind of their error, and page by page.
 
 import { get, setQuery, useData, withQuery } from './data.js';
+import { Action } from './dialog.js';
 import { keyOf, MessageActions } from './message.js';
-import { Action, ago, Card, count, messageLink, number, recordLink, Table, text } from './parts.js';
-import { html, useEffect, useState } from './preact.js';
+import { ago, Card, count, messageLink, number, recordLink, Table, text } from './parts.js';
+import { html, useEffect } from './preact.js';
 import { Conditions, Filters, isEmpty, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
 import { fromOffset, MAX_LINE, show, useRecords } from './topics.js';
 
@@ -38,18 +39,15 @@ function checkComplete({ complete }) {
 
 /** The buttons for the `total` dead letters that match a filter. Those after `lastAt` were not counted, and stay. */
 function BulkActions({ name, filter, total, lastAt, suffix = '' }) {
-  // An open dialog must not take in the dead letters that arrive behind it.
-  const [shown, setShown] = useState({ total, lastAt });
-  const freeze = () => setShown({ total, lastAt });
-  const body = () => ({ ...filter, all: true, dead_before: shown.lastAt + 1 });
-  const letters = count(shown.total, 'dead letter');
+  const body = () => ({ ...filter, all: true, dead_before: lastAt + 1 });
+  const letters = count(total, 'dead letter');
   const conditions = html`<${Conditions} selector=${filter} />`;
   return html`
-    <${Action} onOpen=${freeze} run=${sendPages} done=${checkComplete} label="Redrive${suffix}" question="Redrive ${letters} of ${name}?" path="api/queues/${name}/redrive" body=${body}>
+    <${Action} run=${sendPages} done=${checkComplete} label="Redrive${suffix}" question="Redrive ${letters} of ${name}?" path="api/queues/${name}/redrive" body=${body}>
       ${conditions}
       <p>They will be delivered to this queue's workers again. Other readers of its topics are not affected.</p>
     <//>
-    <${Action} onOpen=${freeze} run=${sendPages} done=${checkComplete} danger label="Discard${suffix}" question="Discard ${letters} of ${name}?" path="api/queues/${name}/discard" body=${body}>
+    <${Action} run=${sendPages} done=${checkComplete} danger label="Discard${suffix}" question="Discard ${letters} of ${name}?" path="api/queues/${name}/discard" body=${body}>
       ${conditions}
       <p>They can no longer be redriven. Their records stay in the dead-letter topic.</p>
     <//>`;

@@ -2,8 +2,9 @@
 
 import { Alerts, alertBadge, Backlog, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
+import { Action } from './dialog.js';
 import { CreateQueue } from './moving.js';
-import { Action, ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
+import { ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
 import { nextRecordColumn, ResetOffsets } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
@@ -50,10 +51,10 @@ export function Groups({ query }) {
   <//>`;
 }
 
-function DeleteGroup({ name, isHidden }) {
+function DeleteGroup({ name }) {
   return html`
     <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path="api/groups/${encodeURIComponent(name)}"
-      isHidden=${isHidden} done=${() => void location.assign(link('groups'))}>
+      done=${() => void location.assign(link('groups'))}>
       <p>Its offsets will be lost. If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
     <//>`;
 }
@@ -73,7 +74,7 @@ export function Group({ name, query }) {
   const canTakeOver = topics.length > 0 && queues?.every(listed => listed.queue !== name);
   const takeOver = canTakeOver && html`<${CreateQueue} queues=${queues} group=${name} topics=${topics} />`;
   const isEmpty = members?.length === 0 && sessions.data?.total === 0;
-  const remove = html`<${DeleteGroup} name=${name} isHidden=${!isEmpty || !canTakeOver} />`;
+  const remove = isEmpty && canTakeOver && html`<${DeleteGroup} name=${name} />`;
   return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${[takeOver, reset, remove]}>
     <${Alerts} source=${alerts} />
     <${Facts} large facts=${{

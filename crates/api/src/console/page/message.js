@@ -1,7 +1,8 @@
 // One message of a queue: its page, its state, and what can be done with it.
 
 import { link } from './data.js';
-import { Action, badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, Table, text, to, words } from './parts.js';
+import { Action } from './dialog.js';
+import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, Table, text, to, words } from './parts.js';
 import { html } from './preact.js';
 import { parsePosition, SEARCH_INTERVAL, useSearch } from './selector.js';
 import { MAX_TEXT, show } from './topics.js';

@@ -1,7 +1,8 @@
 // Lists the messages of a queue, and cancels those that a selector matches.
 
+import { Dialog, DialogButton } from './dialog.js';
 import { keyOf, MessageActions, stateBadge } from './message.js';
-import { Action, ago, Card, Chip, count, messageLink, number, position, Search, Table, text, words } from './parts.js';
+import { ago, Card, Chip, count, messageLink, number, position, Search, Table, text, words } from './parts.js';
 import { html, useState } from './preact.js';
 import { Conditions, Filters, isEmpty, Preview, parsePosition, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
 
@@ -20,13 +21,13 @@ function cancelled(response) {
   throw new Error(`${result} More may be left, so try again in a moment.`);
 }
 
-function CancelSelected({ name, selector, isHidden }) {
+function CancelSelected({ name, selector }) {
   const [isReady, setReady] = useState(false);
   const path = `api/queues/${name}/cancel`;
   const body = { ...selector, all: true };
   return html`
-    <${Action} danger label="Cancel these messages" question="Cancel these messages of ${name}?" path=${path} body=${() => body}
-      run=${sendPages} done=${cancelled} isIncomplete=${!isReady} isHidden=${isHidden}>
+    <${Dialog} danger label="Cancel these messages" question="Cancel these messages of ${name}?" path=${path} body=${() => body}
+      run=${sendPages} done=${cancelled} isIncomplete=${!isReady}>
       <${Conditions} selector=${selector} />
       <p>Unfinished messages that match will not be delivered, and do not become dead letters.</p>
       <${Preview} path=${path} body=${body} show=${cancelPreview} hasEffect=${response => response.cancelled > 0 || !response.complete} setReady=${setReady} />
@@ -41,6 +42,7 @@ export function Messages({ queue, query }) {
   const search = useSearch(selected && `api/queues/${name}/messages`, { ...selected, after: query.after }, 'messages', isInMemory ? 3000 : SEARCH_INTERVAL);
   const canCancel = !query.position && !isEmpty(selector) && (!query.state || CANCELLABLE.includes(query.state));
   const mayHaveUnfinished = search.data?.isIncomplete || search.data?.entries.some(message => message.actions.includes('cancel'));
+  const cancel = html`<${DialogButton} danger label="Cancel these messages"><${CancelSelected} name=${name} selector=${selector} /><//>`;
   const columns = [
     ['Message', message => [messageLink(name, message), message.timestamp != null && html`<p class="faint">Written ${ago(message.timestamp)}</p>`]],
     ['Key', message => keyOf(name, message), 'wide cut'],
@@ -57,7 +59,7 @@ export function Messages({ queue, query }) {
     <//>
     <div class="toolbar">
       ${STATES.map(state => html`<${Chip} query=${query} name="state" value=${state} clears=${['position']}>${words(state)}<//>`)}
-      ${canCancel && html`<div class="actions"><${CancelSelected} name=${name} selector=${selector} isHidden=${!mayHaveUnfinished} /></div>`}
+      ${canCancel && mayHaveUnfinished && html`<div class="actions">${cancel}</div>`}
     </div>
     <${Card}>
       <${Table} rows=${search.data?.entries ?? []} rowKey=${message => `${position(message)} ${message.timestamp}`} columns=${columns.filter(Boolean)}

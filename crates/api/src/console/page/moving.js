@@ -1,27 +1,32 @@
 // Moves work: from a consumer group to a queue, back again, and from one node to another.
 
 import { isTeam, link, sendOnce, useData } from './data.js';
-import { Action, count, duration, messageLink, useFields, words } from './parts.js';
+import { Dialog, DialogButton } from './dialog.js';
+import { count, duration, messageLink, useFields, words } from './parts.js';
 import { html, useState } from './preact.js';
 
 /** The pause between two requests of a handover, in milliseconds. After 10 s without one, the queue continues. */
 const HANDOVER_PAUSE = 500;
 
+export function CreateQueue(props) {
+  const label = props.group ? 'Take over with a queue' : 'Create a queue';
+  return html`<${DialogButton} label=${label}><${QueueForm} label=${label} ...${props} /><//>`;
+}
+
 /**
  * Creates a queue. With `group`, it takes over that consumer group, which reads `topics`. The request would
  * replace the configuration of an existing queue, so the form refuses the names of `queues`.
  */
-export function CreateQueue({ queues, group: takenOver, topics: itsTopics = [] }) {
+function QueueForm({ label, queues, group: takenOver, topics: itsTopics = [] }) {
   const { values, field } = useFields({ name: takenOver, group: takenOver, topics: itsTopics.join(', '), start: takenOver ? 'group' : 'earliest' });
   const { name = '', topics, order, start, group, time } = values;
   const exists = queues.some(listed => listed.queue === name);
   const starts = { earliest: start, latest: start, group: { group: group || name }, time: time && { timestamp: new Date(time).getTime() } };
   const body = () => ({ topics: topics.split(/[\s,]+/).filter(Boolean), order, start: starts[start] });
   const open = () => void location.assign(link('queues', name));
-  const label = takenOver ? 'Take over with a queue' : 'Create a queue';
   return html`
-    <${Action} label=${label} question="${label}?" method="PUT" path="api/queues/${encodeURIComponent(name)}"
-      body=${body} done=${open} isIncomplete=${!name || !topics || !order || exists || !starts[start]}>
+    <${Dialog} label=${label} question="${label}?" method="PUT" path="api/queues/${encodeURIComponent(name)}"
+      inputs=${{ queue: 'name', timestamp: 'time' }} body=${body} done=${open} isIncomplete=${!name || !topics || !order || exists || !starts[start]}>
       <div class="fields">
         <label>Name<input ...${field('name')} autofocus /></label>
         <label>Topics<input ...${field('topics')} placeholder="orders, refunds" /></label>
@@ -56,10 +61,11 @@ function HandoverProgress({ name, progress: { unfinished, unchecked, paused, wai
     </div>`;
 }
 
-/** The dialog outlives the queue, which the handover deletes. */
-export function HandOver({ name, queue }) {
+export const HandOver = ({ name }) => html`<${DialogButton} danger label="Hand over"><${HandoverDialog} name=${name} /><//>`;
+
+function HandoverDialog({ name }) {
   const [progress, setProgress] = useState(null);
-  const run = async (path, request, closed) => {
+  const run = async (path, { signal: closed, ...request }) => {
     try {
       while (!closed.aborted) {
         const response = await sendOnce(path, request);
@@ -74,7 +80,7 @@ export function HandOver({ name, queue }) {
     }
   };
   return html`
-    <${Action} danger label="Hand over" question="Hand ${name} over to Kafka consumers?" path="api/queues/${name}/hand-over" isHidden=${!queue}
+    <${Dialog} danger label="Hand over" question="Hand ${name} over to Kafka consumers?" path="api/queues/${name}/hand-over"
       run=${run} done=${() => `The offsets are committed, and the queue is deleted. You can now start the consumers of the group ${name}.`}>
       <p>Keep the workers running. They finish the messages that a consumer would skip. Then the queue commits its offsets to the group ${name}, and is deleted.</p>
       ${progress && html`<${HandoverProgress} name=${name} progress=${progress} />`}
@@ -82,14 +88,16 @@ export function HandOver({ name, queue }) {
 }
 
 export function MoveQueue({ queue }) {
-  const { values, field } = useFields({});
   const nodes = useData(isTeam() ? null : 'api/cluster', 10000).data?.nodes ?? [];
   const targets = nodes.filter(node => node.state === 'alive' && node.name !== queue.node).map(node => node.name);
-  const target = targets.includes(values.node) ? values.node : targets[0];
+  return targets.length > 0 && html`<${DialogButton} label="Move"><${MoveForm} name=${queue.queue} targets=${targets} /><//>`;
+}
+
+function MoveForm({ name, targets }) {
+  const { values, field } = useFields({ node: targets[0] });
   return html`
-    <${Action} label="Move" question="Move ${queue.queue} to another node?" path="api/queues/${queue.queue}/move" body=${() => ({ node: target })}
-      isHidden=${!target} isIncomplete=${!target}>
-      <label>Node<select ...${field('node')} value=${target}>${targets.map(node => html`<option value=${node}>${node}</option>`)}</select></label>
+    <${Dialog} label="Move" question="Move ${name} to another node?" path="api/queues/${name}/move" body=${() => values}>
+      <label>Node<select ...${field('node')}>${targets.map(node => html`<option value=${node}>${node}</option>`)}</select></label>
       <p>Requests wait while that node opens the queue. Workers keep their messages.</p>
     <//>`;
 }

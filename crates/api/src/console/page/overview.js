@@ -2,7 +2,8 @@
 
 import { Alerts, Backlog, useAlerts } from './alerts.js';
 import { isTeam, link, useData, withQuery } from './data.js';
-import { Action, badge, Card, Chart, Chip, count, Notice, number, Page, Search, Table, Timeline, text, words } from './parts.js';
+import { Action } from './dialog.js';
+import { badge, Card, Chart, Chip, count, Notice, number, Page, Search, Table, Timeline, text, words } from './parts.js';
 import { html } from './preact.js';
 import { BusiestQueues } from './queues.js';
 import { Usage } from './usage.js';

@@ -1,6 +1,6 @@
 // The parts of which all views are made.
 
-import { curl, isTeam, link, sendOnce, setQuery, user } from './data.js';
+import { curl, link, setQuery } from './data.js';
 import { html, useEffect, useRef, useState } from './preact.js';
 
 export const PAGE_SIZE = 50;
@@ -156,10 +156,16 @@ export function Pager({ total, query }) {
   );
 }
 
+/** Removes the separators from a number as `number` prints it, so that it can be pasted. Leaves any other text for the node to refuse. */
+export const plainNumber = text => (/^\d{1,3}(,\d{3})+$/.test(text.trim()) ? text.replaceAll(',', '') : text).trim();
+
+/** The value of an input. One for whole numbers has `inputmode="numeric"`, because the type `number` refuses separators. */
+export const fieldValue = input => (input.inputMode === 'numeric' ? plainNumber(input.value) : input.value);
+
 const without = names => Object.fromEntries(names.map(name => [name, null]));
 
 /** A field for the parameter `name` of the URL. Using it removes the parameters in `clears`. */
-export function Search({ query, name = 'search', label, clears = [] }) {
+export function Search({ query, name = 'search', label, clears = [], inputmode }) {
   const [field, timer] = [useRef(), useRef()];
   useEffect(() => {
     if (document.activeElement !== field.current) field.current.value = query[name] ?? '';
@@ -167,9 +173,9 @@ export function Search({ query, name = 'search', label, clears = [] }) {
   useEffect(() => () => clearTimeout(timer.current), []);
   const input = () => {
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: field.current.value.trim() }), 200);
+    timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: fieldValue(field.current).trim() }), 200);
   };
-  return html`<input type="search" name=${name} ref=${field} placeholder=${label} aria-label=${label} onInput=${input} />`;
+  return html`<input type="search" name=${name} ref=${field} inputmode=${inputmode} placeholder=${label} aria-label=${label} onInput=${input} />`;
 }
 
 /** The value of a `datetime-local` field. */
@@ -188,7 +194,7 @@ export function useFields(initial) {
   const set = (name, value) => setValues(old => ({ ...old, [name]: value }));
   return {
     values,
-    field: name => ({ name, value: values[name] ?? '', onInput: event => set(name, event.target.value) }),
+    field: name => ({ name, value: values[name] ?? '', onInput: event => set(name, fieldValue(event.target)) }),
     checkbox: name => ({ name, type: 'checkbox', checked: Boolean(values[name]), onInput: event => set(name, event.target.checked) }),
   };
 }
@@ -197,65 +203,6 @@ export function useFields(initial) {
 export const Chip = ({ query, name, value, clears = [], children }) => html`
   <button class="chip" aria-pressed=${String(query[name] === value)}
     onClick=${() => setQuery({ ...without(clears), [name]: query[name] === value ? null : value })}>${children}</button>`;
-
-/**
- * A button that asks before it sends a request. `body` makes the request's body from the fields among the
- * children. `done` makes a text from the response; without it, the dialog closes. While `isIncomplete`,
- * the request cannot be sent. `run` replaces `sendOnce` for a request that must be repeated; its third
- * argument is a signal that ends when the dialog closes. `isHidden` hides the button, but leaves an open dialog.
- */
-export function Action({ label, question, method = 'POST', path, body, done, danger, isIncomplete, isHidden, onOpen, run = sendOnce, children }) {
-  const dialog = useRef();
-  const [state, setState] = useState(null);
-  useEffect(() => void (state && !dialog.current.open && dialog.current.showModal()), [state]);
-  const running = useRef();
-  useEffect(() => () => running.current?.abort(), []);
-  const show = () => {
-    onOpen?.();
-    setState({});
-  };
-  const close = () => {
-    running.current?.abort();
-    setState(null);
-  };
-  const request = () => ({ method, body: body?.(state.fields ?? {}) });
-  const input = event => setState({ fields: Object.fromEntries(new FormData(event.currentTarget)) });
-  const submit = async event => {
-    event.preventDefault();
-    setState({ fields: state.fields, isBusy: true });
-    try {
-      running.current = new AbortController();
-      const response = await run(path, request(), running.current.signal);
-      const result = done?.(response);
-      setState(open => (open && result ? { result } : open));
-      if (!result) dialog.current?.close();
-    } catch (error) {
-      setState(open => open && { fields: open.fields, error });
-    }
-    document.dispatchEvent(new Event('changed'));
-  };
-  // On the client port, the rights depend on the group or the queue, and an error names those that are missing.
-  const isAllowed = isTeam() || user.me.admin === 'write' || user.me.access !== 'enforce';
-  return html`
-    <button hidden=${isHidden} class=${danger ? 'danger' : ''} disabled=${!isAllowed} title=${isAllowed ? '' : 'This needs admin = "write"'}
-      onClick=${show}>${label}</button>
-    ${
-      state &&
-      html`
-        <dialog ref=${dialog} aria-label=${question} onclose=${close}>
-          <form onSubmit=${submit} onInput=${input}>
-            <h2>${state.result ?? question}</h2>
-            ${!state.result && children}
-            ${state.error && html`<p class="error" role="alert">${state.error.message}</p>`}
-            <div class="actions">
-              ${!state.result && html`<${Copy} value=${curl(path, request())} />`}
-              <button type="button" autofocus=${!body} onClick=${() => dialog.current.close()}>${state.result ? 'Close' : state.isBusy ? 'Stop waiting' : 'Back'}</button>
-              ${!state.result && html`<button class="primary ${danger ? 'danger' : ''}" disabled=${state.isBusy || isIncomplete}>${label}</button>`}
-            </div>
-          </form>
-        </dialog>`
-    }`;
-}
 
 /** Draws a value of samples with the time `at`, with a gap where it is `null`. Under the pointer, it shows an earlier one. */
 export function Chart({ title, unit, samples, value, tone }) {

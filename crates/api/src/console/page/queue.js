@@ -3,10 +3,10 @@
 import { Alerts, QueueCharts, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
 import { DeadLetters } from './dead-letters.js';
+import { Action } from './dialog.js';
 import { Messages } from './messages.js';
 import { HandOver, MoveQueue } from './moving.js';
 import {
-  Action,
   ago,
   badge,
   Card,
@@ -169,7 +169,7 @@ function Actions({ queue }) {
   const name = queue.queue;
   const path = `api/queues/${name}`;
   const retry = html`
-    <${Action} key="retry" label="Retry now" question="Retry the failed messages of ${name} now?" path="${path}/retry" isHidden=${!queue.retrying}>
+    <${Action} key="retry" label="Retry now" question="Retry the failed messages of ${name} now?" path="${path}/retry">
       <p>This skips the remaining wait for ${count(queue.retrying ?? 0, 'message')}.</p>
     <//>`;
   const whilePaused = html`
@@ -182,7 +182,7 @@ function Actions({ queue }) {
     <${Action} key="pause" label="Pause" question="Pause ${name}?" path="${path}/pause">
       <p>Messages in flight can still finish. No others are delivered until you resume the queue.</p>
     <//>`;
-  return html`${retry}<${StartReplay} key="replay" queue=${queue} />${queue.paused ? whilePaused : pause}`;
+  return html`${queue.retrying > 0 && retry}<${StartReplay} key="replay" queue=${queue} />${queue.paused ? whilePaused : pause}<${HandOver} name=${name} />`;
 }
 
 const TABS = { status: Status, messages: Messages, dead_letters: DeadLetters, replays: Replays };
@@ -192,8 +192,7 @@ export function Queue({ name, query }) {
   const queue = list.data?.queues.find(it => it.queue === name);
   const alerts = useAlerts({ queue: name });
   const tab = Object.hasOwn(TABS, query.tab) ? query.tab : 'status';
-  // If a sibling of an open dialog goes away, Preact inserts the dialog again, and it is no longer modal.
-  const actions = html`<div class="actions">${queue && html`<${Actions} queue=${queue} />`}</div><${HandOver} name=${name} queue=${queue} />`;
+  const actions = queue && html`<${Actions} queue=${queue} />`;
   return html`<${Page} title=${name} parent="queues" sources=${[list]} actions=${actions}>
     ${
       queue

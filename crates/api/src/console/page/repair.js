@@ -2,7 +2,8 @@
 
 import { Alerts, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
-import { Action, Card, count, Facts, Notice, number, Page, Table, to, useFields } from './parts.js';
+import { Dialog, DialogButton, FormError } from './dialog.js';
+import { Card, count, Facts, Notice, number, Page, Table, to, useFields } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
 import { fromOffset, heldBack, Records, topicPath, useRecords } from './topics.js';
 
@@ -45,7 +46,7 @@ function Preview({ path, report }) {
     report(resets);
     return () => report(null);
   }, [resets]);
-  if (error) return html`<p class="error" role="alert">${error.message}</p>`;
+  if (error) return html`<${FormError} error=${error} />`;
   if (!resets) return html`<p class="faint">Loading the preview…</p>`;
   return html`
     <div class="card preview">
@@ -68,21 +69,24 @@ function Reset({ group, query, isSkip, children, ...action }) {
   const preview = query && withQuery(path, query);
   const body = () => resets && { offsets: byPartition(resets, 'to'), from: isSkip ? byPartition(resets, 'from') : undefined };
   return html`
-    <${Action} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!resets || (isSkip && !resets[0].skipped)}>
+    <${Dialog} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!resets || (isSkip && !resets[0].skipped)}>
       ${children}
       ${preview && html`<${Preview} key=${preview} path=${preview} report=${report} />`}
     <//>`;
 }
 
-export function ResetOffsets({ group, topics }) {
+export const ResetOffsets = props => html`<${DialogButton} label="Reset offsets"><${ResetForm} ...${props} /><//>`;
+
+function ResetForm({ group, topics }) {
   const { values, field } = useFields({ kind: 'time' });
   const { topic = topics[0], partition, kind, time, offset } = values;
   const target = kind === 'offset' ? { offset } : { to: kind === 'time' ? time && new Date(time).toJSON() : kind };
   return html`
-    <${Reset} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Reset offsets" question="Reset the offsets of ${group}?">
+    <${Reset} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Reset offsets" question="Reset the offsets of ${group}?"
+      inputs=${{ to: 'time' }}>
       <div class="fields">
         <label>Topic<select ...${field('topic')} value=${topic}>${topics.map(it => html`<option value=${it}>${it}</option>`)}</select></label>
-        <label>Partition<input ...${field('partition')} type="number" min="0" placeholder="All" /></label>
+        <label>Partition<input ...${field('partition')} inputmode="numeric" placeholder="All" /></label>
         <label>To<select ...${field('kind')}>
           <option value="time">A time</option>
           <option value="offset">An offset</option>
@@ -90,7 +94,7 @@ export function ResetOffsets({ group, topics }) {
           <option value="latest">The end</option>
         </select></label>
         ${kind === 'time' && html`<label>Local time<input ...${field('time')} type="datetime-local" step="1" /></label>`}
-        ${kind === 'offset' && html`<label>Offset<input ...${field('offset')} type="number" min="0" /></label>`}
+        ${kind === 'offset' && html`<label>Offset<input ...${field('offset')} inputmode="numeric" /></label>`}
       </div>
     <//>`;
 }
@@ -112,10 +116,12 @@ export function NextRecords({ name, query: { topic, partition } }) {
     record === records[0] &&
     (!blamed || isBlamed(record)) &&
     html`
-      <${Reset} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
-        label="Skip" question="Skip the record at offset ${record.offset}?">
-        ${!blamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
-        <p>The group ${name} will continue with the next record. This one stays in ${topic} for other groups.</p>
+      <${DialogButton} danger label="Skip">
+        <${Reset} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
+          label="Skip" question="Skip the record at offset ${record.offset}?">
+          ${!blamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
+          <p>The group ${name} will continue with the next record. This one stays in ${topic} for other groups.</p>
+        <//>
       <//>`;
   return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${ResetOffsets} group=${name} topics=${[topic]} />`}>
     <${Alerts} source=${alerts} />

@@ -1,7 +1,8 @@
 // Previews, starts, follows and stops the replays of a queue.
 
 import { useData } from './data.js';
-import { Action, ago, badge, Card, count, dateTime, Notice, number, position, Table, text, useFields, words } from './parts.js';
+import { Action, Dialog, DialogButton } from './dialog.js';
+import { ago, badge, Card, count, dateTime, Notice, number, position, Table, text, useFields, words } from './parts.js';
 import { html, useState } from './preact.js';
 import { Preview } from './selector.js';
 
@@ -31,7 +32,9 @@ function preview(replay) {
     ${deleted.length > 0 && html`<p class="error">Kafka has deleted the records before ${deleted.join(', ')}.</p>`}`;
 }
 
-export function StartReplay({ queue }) {
+export const StartReplay = ({ queue }) => html`<${DialogButton} label="Replay"><${ReplayForm} queue=${queue} /><//>`;
+
+function ReplayForm({ queue }) {
   const { values, field, checkbox } = useFields({});
   const [isReady, setReady] = useState(false);
   const path = `api/queues/${queue.queue}/replay`;
@@ -45,7 +48,7 @@ export function StartReplay({ queue }) {
     include_cancelled: values.include_cancelled,
   };
   return html`
-    <${Action} label="Replay" question="Replay records to ${queue.queue}?" path=${path} body=${() => request} isIncomplete=${!isReady}>
+    <${Dialog} label="Replay" question="Replay records to ${queue.queue}?" path=${path} body=${() => request} isIncomplete=${!isReady}>
       <p>
         <strong>These are the times at which the records were written, not processed.</strong>
         ${' '}To repeat the work of a bad deploy, start early enough to include the messages that were waiting when it began.

@@ -1,7 +1,8 @@
 // Selects the messages of a queue: the filters, the search, and the preview of an action on many.
 
 import { curl, get, parseRecords, sendOnce, setQuery, useData, withQuery } from './data.js';
-import { Copy, count, dateTime, PAGE_SIZE, Search, TimeField, words } from './parts.js';
+import { FormError } from './dialog.js';
+import { Copy, count, dateTime, PAGE_SIZE, plainNumber, Search, TimeField, words } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
 
 /** The most requests for one page. The user then decides whether the search goes on. */
@@ -17,7 +18,7 @@ export const isEmpty = selector => !Object.values(selector).some(Boolean);
 /** Returns the selector of one message from a text such as `orders/0/17`; `null` if that is incomplete. */
 export function parsePosition(text) {
   const [topic, partition, offset] = text.split(/\s*\/\s*/);
-  return offset ? { topic, partition, offset } : null;
+  return offset ? { topic, partition, offset: plainNumber(offset) } : null;
 }
 
 /** The fields of the selector. Using one removes the parameters in `clears` from the URL. */
@@ -122,6 +123,6 @@ export function Preview({ path, body, show, hasEffect, setReady }) {
       setReady(false);
     };
   }, [path, JSON.stringify(body)]);
-  if (error) return html`<p class="error" role="alert">${error.message}</p>`;
+  if (error) return html`<${FormError} error=${error} />`;
   return response ? show(response) : html`<p class="faint">Counting…</p>`;
 }

@@ -1,8 +1,8 @@
 // The list of sessions, and one session.
 
 import { link, useData, withQuery } from './data.js';
+import { Action } from './dialog.js';
 import {
-  Action,
   ago,
   badge,
   Card,

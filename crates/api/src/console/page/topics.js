@@ -1,7 +1,8 @@
 // The list of topics, and the records of one.
 
-import { link, parseRecords, send, setQuery, useData, withQuery } from './data.js';
-import { Action, Card, clock, count, dateTime, due, duration, Facts, localTime, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
+import { link, parseRecords, send, setQuery, useData, useIsVisible, withQuery } from './data.js';
+import { Action } from './dialog.js';
+import { Card, clock, count, dateTime, due, duration, Facts, localTime, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
 import { html, useEffect, useState } from './preact.js';
 
 const MAX_RECORDS = 100;
@@ -97,8 +98,9 @@ async function readStream(path, signal, take) {
 /** Follows a topic, like `useData`. `data` has the newest records first. It continues after its last record. */
 function useTail(path, isPaused) {
   const [state, setState] = useState({});
+  const isVisible = useIsVisible();
   useEffect(() => {
-    if (isPaused) return;
+    if (isPaused || !isVisible) return;
     const abort = new AbortController();
     let after,
       records = [];
@@ -122,7 +124,7 @@ function useTail(path, isPaused) {
       }
     })();
     return () => abort.abort();
-  }, [path, isPaused]);
+  }, [path, isPaused, isVisible]);
   return { ...state, path, isPaused };
 }
 
@@ -259,8 +261,8 @@ export function Topic({ name, query }) {
     <div class="toolbar">
       <input type="datetime-local" name="from" step="1" aria-label="From this local time" title="From this local time"
         value=${from && !offset ? localTime(Number(from)) : ''} onChange=${setTime} />
-      <${Search} query=${query} name="partition" label="Partition" />
-      <${Search} query=${query} name="offset" label="From offset" />
+      <${Search} query=${query} name="partition" inputmode="numeric" label="Partition" />
+      <${Search} query=${query} name="offset" inputmode="numeric" label="From offset" />
     </div>
     <${Card}>
       <${Records} records=${source.data ?? []} empty=${none || (source.error ? 'No records were read.' : 'Reading…')} />

@@ -189,6 +189,7 @@ fn only_routes_that_end_work_are_exempt_from_refusals() {
         "DELETE /api/consumers/{id}",
         "DELETE /consumers/{group}/instances/{instance}",
         "POST /api/consumers/{id}/commit",
+        "POST /api/consumers/{id}/end",
         "POST /api/consumers/{id}/transaction",
         "POST /api/queues/{queue}/ack",
         "POST /api/queues/{queue}/extend",

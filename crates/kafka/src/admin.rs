@@ -1,10 +1,19 @@
-//! Describes brokers, topics and consumer groups, creates and deletes topics, and sets the offsets
-//! of groups without members.
+//! Describes brokers, topics and consumer groups, and sets the offsets of groups without members.
 //!
+//! ```text
+//! admin/topics.rs   creates and deletes topics, adds partitions, and lists reassignments
+//! admin/configs.rs  reads and changes the settings of topics and brokers
+//! admin/acls.rs     lists, creates and deletes ACLs
+//! admin/changes.rs  what these changes share: their limits and their errors
+//! ```
 //! All requests can fail like [`Kafka::describe_topics`].
 
+mod acls;
+mod changes;
+mod configs;
+mod topics;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::Deadline;
@@ -16,8 +25,9 @@ use sluice_types::{
 use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, offset_list, partition_list};
 use crate::{Error, Kafka, SeekTarget};
 
-/// How long to wait until the brokers know of a new topic, between two requests.
-const METADATA_DELAY: Duration = Duration::from_millis(20);
+pub use acls::{Acl, AclFilter, AclOperation, AclPattern, AclPermission, AclResource};
+pub use configs::{ConfigChanges, ConfigEntry, ConfigOwner, ConfigSource, ConfigValue, Configs};
+pub use topics::{Reassignment, TopicSettings};
 
 /// Kafka's response to a `Metadata` request.
 #[derive(Clone, Debug)]
@@ -34,6 +44,15 @@ pub struct BrokerMetadata {
     pub id: i32,
     pub host: String,
     pub port: i32,
+}
+
+/// What [`ClusterMetadata`] leaves out about the brokers.
+#[derive(Clone, Debug, Default)]
+pub struct BrokerRoles {
+    /// With KRaft, Kafka names any broker, which forwards to the controller.
+    pub controller: Option<i32>,
+    /// The racks of those brokers that have one, by their ids.
+    pub racks: BTreeMap<i32, String>,
 }
 
 /// The brokers of a partition, by their ids.
@@ -53,16 +72,6 @@ pub enum MetadataScope {
     AllTopics,
 }
 
-/// A topic to create. What is not set has the brokers' default.
-#[derive(Clone, Debug, Default)]
-pub struct TopicSettings {
-    pub partitions: Option<i32>,
-    pub replicas: Option<i32>,
-    pub configs: BTreeMap<String, String>,
-    /// Whether Kafka only checks that it could create the topic.
-    pub is_validate_only: bool,
-}
-
 #[derive(Clone, Debug)]
 pub struct GroupDescription {
     pub id: String,
@@ -70,6 +79,8 @@ pub struct GroupDescription {
     pub state: String,
     /// Whether the group only has committed offsets, and never had a member.
     pub is_simple: bool,
+    /// `Classic`, `Consumer` (KIP-848) or `Unknown`.
+    pub protocol: String,
     pub assignor: String,
     pub coordinator: Option<i32>,
     pub members: Vec<MemberDescription>,
@@ -367,113 +378,6 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns the settings of a topic; none if Kafka's ACLs hide them.
-    ///
-    /// # Errors
-    /// If the topic does not exist, or Kafka does not respond in time.
-    pub async fn topic_configs(&self, topic: TopicName) -> Result<BTreeMap<String, String>, Error> {
-        if self.kafka.config.has_embedded_broker {
-            return Ok(BTreeMap::new());
-        }
-        self.run(move |cluster, deadline| {
-            let topics = vec![topic];
-            let found = ffi::topic_configs(cluster.native(), &topics, deadline.remaining());
-            match found.and_then(|mut found| found.pop().unwrap_or(Err(Code::BadMessage))) {
-                Err(Code::TopicAuthorizationFailed) => Ok(BTreeMap::new()),
-                Err(Code::UnknownTopicOrPartition) => Err(Error::TopicNotFound(topics)),
-                configs => configs.map_err(code_to_error),
-            }
-        })
-        .await
-    }
-
-    /// Returns the settings of those topics for which Kafka shows them, with one request.
-    ///
-    /// # Errors
-    /// If Kafka does not respond in time.
-    pub async fn configs_of_topics(
-        &self,
-        topics: &BTreeSet<TopicName>,
-    ) -> Result<BTreeMap<TopicName, BTreeMap<String, String>>, Error> {
-        if self.kafka.config.has_embedded_broker || topics.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let topics = Vec::from_iter(topics.iter().cloned());
-        self.run(move |cluster, deadline| {
-            let found = ffi::topic_configs(cluster.native(), &topics, deadline.remaining());
-            let found = topics.into_iter().zip(found.map_err(code_to_error)?);
-            let shown = found.filter_map(|(topic, configs)| Some((topic, configs.ok()?)));
-            Ok(shown.collect())
-        })
-        .await
-    }
-
-    /// Creates a topic, and returns its partitions when a broker reports them. There are none if
-    /// the settings were only validated.
-    ///
-    /// # Errors
-    /// [`Error::TopicExists`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
-    pub async fn create_topic(
-        &self,
-        topic: &TopicName,
-        settings: TopicSettings,
-    ) -> Result<Vec<PartitionMetadata>, Error> {
-        let config = &self.kafka.config;
-        let embedded = config
-            .has_embedded_broker
-            .then(|| config.bootstrap_servers.clone());
-        if embedded.is_some()
-            && self
-                .metadata(MetadataScope::Topic(topic.clone()))
-                .await
-                .is_ok()
-        {
-            return Err(Error::TopicExists(topic.clone()));
-        }
-        let name = topic.clone();
-        let is_validate_only = settings.is_validate_only;
-        self.run(move |cluster, deadline| {
-            if let Some(address) = embedded {
-                return crate::sample_broker::request_topic(&address, &name, &settings);
-            }
-            ffi::create_topic(
-                cluster.native(),
-                name.as_str(),
-                &settings,
-                deadline.remaining(),
-            )
-            .map_err(|refusal| change_error(name, refusal))
-        })
-        .await?;
-        if is_validate_only {
-            return Ok(Vec::new());
-        }
-        loop {
-            match self.metadata(MetadataScope::Topic(topic.clone())).await {
-                Ok(metadata) => return Ok(metadata.topics.into_values().flatten().collect()),
-                Err(Error::TopicNotFound(_)) if self.deadline.remaining() > METADATA_DELAY => {
-                    tokio::time::sleep(METADATA_DELAY).await;
-                }
-                Err(error) => {
-                    return Err(Error::OutcomeUnknown(format!(
-                        "the topic was created, but cannot be described: {error}"
-                    )));
-                }
-            }
-        }
-    }
-
-    /// # Errors
-    /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
-    pub async fn delete_topic(&self, topic: TopicName) -> Result<(), Error> {
-        self.require_real_broker("delete topics")?;
-        self.run(move |cluster, deadline| {
-            ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining())
-                .map_err(|refusal| change_error(topic, refusal))
-        })
-        .await
-    }
-
     /// Returns the consumer groups that Kafka shows, sorted.
     ///
     /// # Errors
@@ -641,26 +545,5 @@ fn look_up_each<T: Copy>(
             results.append(found?.map(|_, it| Ok(*it)));
             return Ok(results);
         }
-    }
-}
-
-fn change_error(topic: TopicName, (code, reason): (Code, String)) -> Error {
-    match code {
-        Code::TopicAlreadyExists => Error::TopicExists(topic),
-        Code::UnknownTopicOrPartition => Error::TopicNotFound(vec![topic]),
-        Code::InvalidArgument
-        | Code::InvalidTopic
-        | Code::InvalidPartitions
-        | Code::InvalidReplicationFactor
-        | Code::InvalidConfig
-        | Code::InvalidRequest
-        | Code::PolicyViolation
-        | Code::TopicDeletionDisabled => Error::TopicRefused(reason),
-        Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure => {
-            Error::OutcomeUnknown(format!(
-                "kafka did not confirm the change of the topic {topic}"
-            ))
-        }
-        code => code_to_error(code),
     }
 }

@@ -52,7 +52,7 @@ pub enum Error {
     /// A topic cannot be created, because there is one with its name.
     #[error("the topic {0} exists")]
     TopicExists(TopicName),
-    /// Kafka refuses to create or delete a topic. The text has its reason.
+    /// Kafka refuses a change of a topic, of a broker or of ACLs. The text has its reason.
     #[error("kafka refuses the change of the topic: {0}")]
     TopicRefused(String),
     /// Kafka does not have these partitions.

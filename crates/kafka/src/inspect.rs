@@ -7,7 +7,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{GroupId, Offset, Partitions, TopicId, TopicName, TopicPartition};
 
 use crate::Error;
-use crate::admin::{Admin, MetadataScope};
+use crate::admin::{AclOperation, Admin, BrokerRoles, MetadataScope};
 use crate::client::code_to_error;
 use crate::client::ffi::{Request, Response};
 
@@ -19,22 +19,11 @@ const LIST_GROUPS: i16 = 16;
 const DELETE_TOPICS: i16 = 20;
 const END_TXN: i16 = 26;
 const DESCRIBE_CONFIGS: i16 = 32;
-const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 const DESCRIBE_PRODUCERS: i16 = 61;
 const LIST_TRANSACTIONS: i16 = 66;
 
-const TOPIC_RESOURCE: u8 = 2;
-const BROKER_RESOURCE: u8 = 4;
+pub(crate) const BROKER_RESOURCE: u8 = 4;
 const MAX_ID_LENGTH: usize = 200;
-
-/// An operation of an ACL, with its number in Kafka's protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AclOperation {
-    Read = 3,
-    Write = 4,
-    Delete = 6,
-    Describe = 8,
-}
 
 /// What a user may do with a topic, which need not exist.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +46,7 @@ impl TopicAcls {
 }
 
 impl Admin<'_> {
-    async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         &self,
         broker: Option<i32>,
         request: Request,
@@ -77,11 +66,11 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns the id of the controller, and the ACLs of the topics.
+    /// Returns the controller and the racks, and the ACLs of the topics.
     async fn describe_acls(
         &self,
         topics: &[&TopicName],
-    ) -> Result<(i32, BTreeMap<String, TopicAcls>), Error> {
+    ) -> Result<(BrokerRoles, BTreeMap<String, TopicAcls>), Error> {
         let request = Request::new(METADATA, 8).count(topics.len());
         let request = topics
             .iter()
@@ -89,11 +78,17 @@ impl Admin<'_> {
         // allow_auto_topic_creation, include_cluster_authorized_operations, and the same for topics
         self.call(None, request.raw([0, 0, 1]), |it| {
             it.take(4)?;
+            let mut roles = BrokerRoles::default();
             for _broker in 0..it.count()? {
-                let _fields = (it.take(4)?, it.text()?, it.take(4)?, it.text()?);
+                let id = it.int(4)? as i32;
+                let _host_and_port = (it.text()?, it.take(4)?);
+                let rack = it.text()?;
+                if !rack.is_empty() {
+                    roles.racks.insert(id, rack);
+                }
             }
             let _cluster_id = it.text()?;
-            let controller = it.int(4)? as i32;
+            roles.controller = Some(it.int(4)? as i32).filter(|id| *id >= 0);
             let mut all = BTreeMap::new();
             for _topic in 0..it.count()? {
                 let error = it.error()?;
@@ -112,9 +107,20 @@ impl Admin<'_> {
                     all.insert(name, TopicAcls { operations, exists });
                 }
             }
-            Ok((controller, all))
+            Ok((roles, all))
         })
         .await
+    }
+
+    /// Returns the controller and the racks. There are none for brokers older than Kafka 2.3.
+    ///
+    /// # Errors
+    /// If Kafka does not respond in time.
+    pub async fn broker_roles(&self) -> Result<BrokerRoles, Error> {
+        match self.describe_acls(&[]).await {
+            Err(Error::RequestUnsupported) => Ok(BrokerRoles::default()),
+            described => Ok(described?.0),
+        }
     }
 
     /// Returns the ACLs of these topics, in their order (KIP-430).
@@ -279,46 +285,22 @@ impl Admin<'_> {
         .await
     }
 
-    /// Changes one setting of a topic.
-    ///
-    /// # Errors
-    /// If Kafka refuses the request, or does not respond in time.
-    pub async fn set_topic_config(
-        &self,
-        topic: &TopicName,
-        (name, value): (&str, &str),
-    ) -> Result<(), Error> {
-        let request = Request::new(INCREMENTAL_ALTER_CONFIGS, 0).count(1);
-        let request = request.raw([TOPIC_RESOURCE]).text(topic.as_str()).count(1);
-        // config_operation SET; validate_only
-        let request = request.text(name).raw([0]).text(value).raw([0]);
-        self.call(None, request, |it| {
-            let _throttle_and_count = it.take(8)?;
-            it.error()?.map_or(Ok(()), Err)
-        })
-        .await
-    }
-
     /// Deletes a topic by its id (KIP-516), so that a late request cannot delete its successor. It is
     /// no error if there is none.
     ///
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
     pub async fn delete_topic_with_id(&self, id: TopicId) -> Result<(), Error> {
-        let (controller, _) = self.describe_acls(&[]).await?;
+        let controller = self.broker_roles().await?.controller;
         let timeout_ms = self.deadline.remaining().as_millis() as i32;
         // name, topic_id, tagged fields
         let request = Request::flexible(DELETE_TOPICS, 6).count(1).raw([0]);
         let request = request.raw(id.get().to_be_bytes()).raw([0]);
-        self.call(
-            Some(controller),
-            request.raw(timeout_ms.to_be_bytes()),
-            |it| {
-                let _topic = (it.take(4)?, it.count()?, it.text()?, it.take(16)?);
-                let error = it.error()?.filter(|code| *code != Code::UnknownTopicId);
-                error.map_or(Ok(()), Err)
-            },
-        )
+        self.call(controller, request.raw(timeout_ms.to_be_bytes()), |it| {
+            let _topic = (it.take(4)?, it.count()?, it.text()?, it.take(16)?);
+            let error = it.error()?.filter(|code| *code != Code::UnknownTopicId);
+            error.map_or(Ok(()), Err)
+        })
         .await
     }
 

@@ -6,7 +6,7 @@
 //!   reader/    reads a topic, or its newest records, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
-//!   admin.rs   describes brokers, topics and groups; creates and deletes topics
+//!   admin.rs   describes brokers, topics and groups; changes topics, settings and ACLs
 //!   inspect.rs what the ACLs allow, and other requests that librdkafka lacks
 //!   next_records.rs  the timestamps of the records at given offsets
 //!   accounts/  the clients of each Kafka user
@@ -36,6 +36,7 @@ mod sample_broker;
 
 use sluice_librdkafka as _;
 
+pub use admin::AclOperation;
 pub use client::{
     Feature, InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers, NodeCredentials,
     SeekTarget, check_login, check_property, consumer_bytes, consumer_count, exit_without_cleanup,
@@ -43,7 +44,7 @@ pub use client::{
 };
 pub use config::Config;
 pub use error::Error;
-pub use inspect::{AclOperation, TopicAcls};
+pub use inspect::TopicAcls;
 pub use kafka::Kafka;
 pub use lost_commits::LostCommits;
 pub use member::{Cursor, SessionMetadata, initial_cursor};

@@ -210,7 +210,8 @@ pub(crate) fn request_topic(
 ) -> Result<(), Error> {
     let partitions = settings.partitions.unwrap_or(1);
     let max = SampleBroker::MAX_PARTITIONS;
-    if !settings.configs.is_empty() || settings.replicas > Some(1) {
+    let has_replicas = settings.replicas > Some(1) || !settings.assignment.is_empty();
+    if !settings.configs.is_empty() || has_replicas {
         return Err(Error::Unsupported(
             "create a topic with settings or replicas",
         ));

@@ -109,7 +109,7 @@ impl Sources {
                 partitions: topic.partitions,
                 replicas: i32::try_from(replicas).ok(),
                 configs,
-                is_validate_only: false,
+                ..TopicSettings::default()
             }
         };
         let mut preferred = self.retention();

@@ -1,8 +1,6 @@
-//! Creates and deletes topics, and describes their settings and consumer groups. All functions
-//! *block*.
+//! Describes consumer groups, deletes groups and records, and has what all admin
+//! requests share. All functions *block*.
 
-use std::collections::BTreeMap;
-use std::ffi::CString;
 use std::ptr;
 use std::time::Duration;
 
@@ -10,16 +8,15 @@ use rdkafka::bindings::rd_kafka_admin_op_t as Op;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{ClientContext, TopicPartitionList, bindings as sys};
-use sluice_types::TopicName;
 
 use super::conversion::{borrow_array, copy_list, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
-use crate::admin::{GroupDescription, MemberDescription, TopicSettings};
+use crate::admin::{GroupDescription, MemberDescription};
 
 /// An error, with the broker's explanation if there is one.
 pub(crate) type Refusal = (Code, String);
 
-fn unexplained(code: Code) -> Refusal {
+pub(super) fn unexplained(code: Code) -> Refusal {
     (code, code.to_string())
 }
 
@@ -35,94 +32,21 @@ pub(super) unsafe fn items<'a, T>(get: impl FnOnce(&mut usize) -> *mut T) -> &'a
 }
 
 /// # Safety
-/// `results` are valid.
-unsafe fn first_refusal(results: &[*const sys::rd_kafka_topic_result_t]) -> Result<(), Refusal> {
-    // SAFETY: as promised by the caller.
-    results.iter().try_for_each(|result| unsafe {
-        let reason = copy_text(sys::rd_kafka_topic_result_error_string(*result));
-        error_code(sys::rd_kafka_topic_result_error(*result))
-            .map_or(Ok(()), |code| Err((code, reason)))
-    })
-}
-
-pub(crate) fn create_topic<C: ClientContext>(
-    client: &Client<C>,
-    name: &str,
-    settings: &TopicSettings,
-    wait: Duration,
-) -> Result<(), Refusal> {
-    let name = c_string(name).map_err(unexplained)?;
-    let configs = settings.configs.iter();
-    let configs = configs.map(|(name, value)| Ok((c_string(name)?, c_string(value)?)));
-    let configs = configs
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(unexplained)?;
-    let [partitions, replicas] =
-        [settings.partitions, settings.replicas].map(|it| it.unwrap_or(-1));
-    // SAFETY: the topic copies all texts, is copied by the call, and is destroyed once. Setting the
-    // option fails only for another operation. A successful event has a result.
+/// `error` is valid or null.
+pub(super) unsafe fn check_error(error: *const sys::rd_kafka_error_t) -> Result<(), Refusal> {
+    // SAFETY: as promised by the caller. Both functions accept null.
     unsafe {
-        let mut topic =
-            sys::rd_kafka_NewTopic_new(name.as_ptr(), partitions, replicas, ptr::null_mut(), 0);
-        if topic.is_null() {
-            return Err(unexplained(Code::InvalidArgument));
-        }
-        for (name, value) in &configs {
-            sys::rd_kafka_NewTopic_set_config(topic, name.as_ptr(), value.as_ptr());
-        }
-        let send = |options: *mut _, queue| {
-            sys::rd_kafka_AdminOptions_set_validate_only(
-                options,
-                settings.is_validate_only.into(),
-                ptr::null_mut(),
-                0,
-            );
-            sys::rd_kafka_CreateTopics(client.native_ptr(), &mut topic, 1, options, queue);
-        };
-        let result = admin_request(
-            client,
-            Op::RD_KAFKA_ADMIN_OP_CREATETOPICS,
-            wait,
-            send,
-            |event| {
-                let result = sys::rd_kafka_event_CreateTopics_result(event);
-                Ok(first_refusal(items(|count| {
-                    sys::rd_kafka_CreateTopics_result_topics(result, count)
-                })))
-            },
-        );
-        sys::rd_kafka_NewTopic_destroy(topic);
-        result.map_err(unexplained)?
+        let reason = copy_text(sys::rd_kafka_error_string(error));
+        error_code(sys::rd_kafka_error_code(error)).map_or(Ok(()), |code| Err((code, reason)))
     }
 }
 
-pub(crate) fn delete_topic<C: ClientContext>(
-    client: &Client<C>,
-    name: &str,
-    wait: Duration,
-) -> Result<(), Refusal> {
-    let name = c_string(name).map_err(unexplained)?;
-    // SAFETY: the topic copies its name, is copied by the call, and is destroyed once. A successful
-    // event has a result.
+/// # Safety
+/// `options` are valid, and those of a request that Kafka can validate.
+pub(super) unsafe fn set_validate_only(options: *mut sys::rd_kafka_AdminOptions_t, is_on: bool) {
+    // SAFETY: as promised by the caller.
     unsafe {
-        let mut topic = sys::rd_kafka_DeleteTopic_new(name.as_ptr());
-        let send = |options: *mut _, queue| {
-            sys::rd_kafka_DeleteTopics(client.native_ptr(), &mut topic, 1, options, queue);
-        };
-        let result = admin_request(
-            client,
-            Op::RD_KAFKA_ADMIN_OP_DELETETOPICS,
-            wait,
-            send,
-            |event| {
-                let result = sys::rd_kafka_event_DeleteTopics_result(event);
-                Ok(first_refusal(items(|count| {
-                    sys::rd_kafka_DeleteTopics_result_topics(result, count)
-                })))
-            },
-        );
-        sys::rd_kafka_DeleteTopic_destroy(topic);
-        result.map_err(unexplained)?
+        sys::rd_kafka_AdminOptions_set_validate_only(options, is_on.into(), ptr::null_mut(), 0);
     }
 }
 
@@ -185,63 +109,6 @@ pub(crate) fn delete_group<C: ClientContext>(
         );
         sys::rd_kafka_DeleteGroup_destroy(asked);
         result
-    }
-}
-
-/// The settings of a topic by name, or why Kafka does not show them.
-pub(crate) type TopicConfigs = Result<BTreeMap<String, String>, Code>;
-
-/// Returns the settings of different topics, at least one, in their order. Kafka sends no values of
-/// sensitive ones.
-pub(crate) fn topic_configs<C: ClientContext>(
-    client: &Client<C>,
-    topics: &[TopicName],
-    wait: Duration,
-) -> Result<Vec<TopicConfigs>, Code> {
-    let names = topics.iter().map(|topic| c_string(topic.as_str()));
-    let names = names.collect::<Result<Vec<_>, _>>()?;
-    // SAFETY: with a name that is not empty, a resource is not null. Each is copied by the call, and
-    // is destroyed once. A successful event has a result.
-    unsafe {
-        let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
-        let resource = |name: &CString| sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
-        let mut asked = Vec::from_iter(names.iter().map(resource));
-        let send = |options: *mut _, queue| {
-            let client = client.native_ptr();
-            sys::rd_kafka_DescribeConfigs(client, asked.as_mut_ptr(), names.len(), options, queue);
-        };
-        let result = admin_request(
-            client,
-            Op::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS,
-            wait,
-            send,
-            |event| {
-                let result = sys::rd_kafka_event_DescribeConfigs_result(event);
-                let topics =
-                    items(|count| sys::rd_kafka_DescribeConfigs_result_resources(result, count));
-                Ok(topics.iter().map(|topic| copy_configs(*topic)).collect())
-            },
-        );
-        sys::rd_kafka_ConfigResource_destroy_array(asked.as_mut_ptr(), asked.len());
-        result
-    }
-}
-
-/// # Safety
-/// `topic` is valid, or null if the response lacks it.
-unsafe fn copy_configs(topic: *const sys::rd_kafka_ConfigResource_t) -> TopicConfigs {
-    if topic.is_null() {
-        return Err(Code::BadMessage);
-    }
-    // SAFETY: a valid resource has as many entries as it says.
-    unsafe {
-        error_code(sys::rd_kafka_ConfigResource_error(topic)).map_or(Ok(()), Err)?;
-        let mut configs = BTreeMap::new();
-        for entry in items(|count| sys::rd_kafka_ConfigResource_configs(topic, count)) {
-            let name = copy_text(sys::rd_kafka_ConfigEntry_name(*entry));
-            configs.insert(name, copy_text(sys::rd_kafka_ConfigEntry_value(*entry)));
-        }
-        Ok(configs)
     }
 }
 
@@ -340,11 +207,13 @@ unsafe fn copy_group(
             }
         };
         let state = sys::rd_kafka_ConsumerGroupDescription_state(group);
+        let protocol = sys::rd_kafka_ConsumerGroupDescription_type(group);
         let coordinator = sys::rd_kafka_ConsumerGroupDescription_coordinator(group);
         Ok(GroupDescription {
             id: copy_text(sys::rd_kafka_ConsumerGroupDescription_group_id(group)),
             state: copy_text(sys::rd_kafka_consumer_group_state_name(state)),
             is_simple: sys::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(group) != 0,
+            protocol: copy_text(sys::rd_kafka_consumer_group_type_name(protocol)),
             assignor: copy_text(sys::rd_kafka_ConsumerGroupDescription_partition_assignor(
                 group,
             )),

@@ -11,16 +11,21 @@
 //! metadata.rs      the metadata of several topics or of all, with one request
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
-//! admin.rs         creates and deletes topics; returns their settings, and consumer groups
+//! admin.rs         consumer groups and records, and what all admin requests share
+//! topics.rs        creates and deletes topics, and adds partitions
+//! configs.rs       reads and changes the settings of topics and brokers
+//! acls.rs          creates and deletes ACLs
 //! request.rs       requests that librdkafka lacks
 //! process.rs       limits descriptors, returns freed memory to the system, and ends the process
 //! memory_file.rs   files that exist only in memory
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
 //! ```
 
+mod acls;
 mod admin;
 mod client;
 mod commit_queue;
+mod configs;
 mod conversion;
 mod memory_file;
 mod metadata;
@@ -34,12 +39,11 @@ mod send_queue;
 #[cfg(test)]
 mod thread_tests;
 mod topic_ids;
+mod topics;
 mod writer_offsets;
 
-pub(crate) use admin::{
-    create_topic, delete_group, delete_records, delete_topic, describe_groups, list_groups,
-    topic_configs,
-};
+pub(crate) use acls::{create_acls, delete_acls};
+pub(crate) use admin::{Refusal, delete_group, delete_records, describe_groups, list_groups};
 #[cfg(test)]
 pub(crate) use client::raise_fatal_error;
 pub(super) use client::set_oauth_token;
@@ -48,6 +52,7 @@ pub(crate) use client::{
     member_id, positions, refresh_if_outdated, set_initial_rebalance_delay,
 };
 pub(crate) use commit_queue::CommitQueue;
+pub(crate) use configs::{NamedResource, alter_configs, describe_configs};
 pub(crate) use conversion::read_list;
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use metadata::{
@@ -65,4 +70,5 @@ pub(crate) use responses::{
 };
 pub(crate) use send_queue::{WITHDRAWN, Withdrawable, withdraw};
 pub(crate) use topic_ids::{brokers_known_to, leaders_known_to, topic_ids, unreadable_topics};
+pub(crate) use topics::{add_partitions, create_topic, delete_topic};
 pub(crate) use writer_offsets::{alter_group_offsets, group_offsets, send_offsets};

@@ -84,6 +84,14 @@ impl Request {
         this
     }
 
+    pub(crate) fn nullable_text(self, text: Option<&str>) -> Self {
+        match text {
+            Some(text) => self.text(text),
+            None if self.is_flexible => self.raw([0]),
+            None => self.raw((-1_i16).to_be_bytes()),
+        }
+    }
+
     /// *Blocks.* Sends the request once, to this broker or to any.
     pub(crate) fn send<C: ClientContext>(
         &self,

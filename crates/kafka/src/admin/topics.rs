@@ -1,0 +1,192 @@
+//! Creates and deletes topics, adds partitions, and lists the partitions that move between brokers.
+
+use std::collections::BTreeMap;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_types::{Partition, PartitionMap, TopicName, TopicPartition};
+
+use super::changes::{METADATA_DELAY, check_texts, topic_change_error};
+use super::{Admin, MetadataScope, PartitionMetadata};
+use crate::Error;
+use crate::client::ffi::{self, Request, Response};
+
+const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
+
+/// A topic to create. What is not set has the brokers' default.
+#[derive(Clone, Debug, Default)]
+pub struct TopicSettings {
+    pub partitions: Option<i32>,
+    pub replicas: Option<i32>,
+    /// The brokers of each partition, in place of `partitions` and `replicas`. If it is empty, Kafka
+    /// chooses them.
+    pub assignment: Vec<Vec<i32>>,
+    pub configs: BTreeMap<String, String>,
+    /// Whether Kafka only checks that it could create the topic.
+    pub is_validate_only: bool,
+}
+
+/// The brokers that a partition is gaining and losing.
+#[derive(Clone, Debug)]
+pub struct Reassignment {
+    pub adding: Vec<i32>,
+    pub removing: Vec<i32>,
+}
+
+impl Admin<'_> {
+    /// Creates a topic, and returns its partitions when a broker reports them. There are none if
+    /// the settings were only validated.
+    ///
+    /// # Errors
+    /// [`Error::TopicExists`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    pub async fn create_topic(
+        &self,
+        topic: &TopicName,
+        settings: TopicSettings,
+    ) -> Result<Vec<PartitionMetadata>, Error> {
+        let configs = settings.configs.iter();
+        check_texts(configs.flat_map(|(name, value)| [name, value]))?;
+        let config = &self.kafka.config;
+        let embedded = config
+            .has_embedded_broker
+            .then(|| config.bootstrap_servers.clone());
+        if embedded.is_some()
+            && self
+                .metadata(MetadataScope::Topic(topic.clone()))
+                .await
+                .is_ok()
+        {
+            return Err(Error::TopicExists(topic.clone()));
+        }
+        let name = topic.clone();
+        let is_validate_only = settings.is_validate_only;
+        self.run(move |cluster, deadline| {
+            if let Some(address) = embedded {
+                return crate::sample_broker::request_topic(&address, &name, &settings);
+            }
+            ffi::create_topic(
+                cluster.native(),
+                name.as_str(),
+                &settings,
+                deadline.remaining(),
+            )
+            .map_err(|refusal| topic_change_error(name, refusal))
+        })
+        .await?;
+        if is_validate_only {
+            return Ok(Vec::new());
+        }
+        self.wait_for_partitions(topic, 1).await
+    }
+
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    pub async fn delete_topic(&self, topic: TopicName) -> Result<(), Error> {
+        self.require_real_broker("delete topics")?;
+        self.run(move |cluster, deadline| {
+            ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining())
+                .map_err(|refusal| topic_change_error(topic, refusal))
+        })
+        .await
+    }
+
+    /// Adds partitions until the topic has `total`, and returns when a broker reports them.
+    ///
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    pub async fn add_partitions(
+        &self,
+        topic: &TopicName,
+        total: usize,
+        is_validate_only: bool,
+    ) -> Result<(), Error> {
+        self.require_real_broker("add partitions")?;
+        let name = topic.clone();
+        self.run(move |cluster, deadline| {
+            let wait = deadline.remaining();
+            ffi::add_partitions(
+                cluster.native(),
+                name.as_str(),
+                total,
+                is_validate_only,
+                wait,
+            )
+            .map_err(|refusal| topic_change_error(name, refusal))
+        })
+        .await?;
+        if !is_validate_only {
+            self.wait_for_partitions(topic, total).await?;
+        }
+        Ok(())
+    }
+
+    /// The controller confirms a change before the brokers know of it.
+    async fn wait_for_partitions(
+        &self,
+        topic: &TopicName,
+        least: usize,
+    ) -> Result<Vec<PartitionMetadata>, Error> {
+        let unknown = |reason: String| {
+            Error::OutcomeUnknown(format!(
+                "kafka has accepted the change, but the topic cannot be described: {reason}"
+            ))
+        };
+        while self.deadline.remaining() > METADATA_DELAY {
+            match self.metadata(MetadataScope::Topic(topic.clone())).await {
+                Ok(metadata) => {
+                    let partitions = Vec::from_iter(metadata.topics.into_values().flatten());
+                    if partitions.len() >= least {
+                        return Ok(partitions);
+                    }
+                }
+                Err(Error::TopicNotFound(_)) => {}
+                Err(error) => return Err(unknown(error.to_string())),
+            }
+            tokio::time::sleep(METADATA_DELAY).await;
+        }
+        Err(unknown("no broker has reported it in time".to_owned()))
+    }
+
+    /// Returns the reassignments in progress (KIP-455), for which librdkafka has no function. The
+    /// user needs `Describe` on the cluster.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request or does not respond in time, or the broker is the embedded one.
+    pub async fn reassignments(&self) -> Result<PartitionMap<Reassignment>, Error> {
+        self.require_real_broker("list reassignments")?;
+        let controller = self.broker_roles().await?.controller;
+        let timeout_ms = self.deadline.remaining().as_millis() as i32;
+        // timeout_ms; null for all topics
+        let request = Request::flexible(LIST_PARTITION_REASSIGNMENTS, 0);
+        let request = request.raw(timeout_ms.to_be_bytes()).raw([0]);
+        self.call(controller, request, read_reassignments).await
+    }
+}
+
+fn read_reassignments(response: &mut Response) -> Result<PartitionMap<Reassignment>, Code> {
+    let _throttle = response.take(4)?;
+    response.error()?.map_or(Ok(()), Err)?;
+    let _message = response.text()?;
+    let mut all = PartitionMap::new();
+    for _topic in 0..response.count()? {
+        let topic: TopicName = response.text()?.parse().map_err(|_| Code::BadMessage)?;
+        for _partition in 0..response.count()? {
+            let number = response.int(4)? as i32;
+            let at = TopicPartition {
+                topic: topic.clone(),
+                partition: Partition::new(number).map_err(|_| Code::BadMessage)?,
+            };
+            let _replicas = read_brokers(response)?;
+            let adding = read_brokers(response)?;
+            let removing = read_brokers(response)?;
+            response.skip_tagged_fields()?;
+            all.insert(&at, Reassignment { adding, removing });
+        }
+        response.skip_tagged_fields()?;
+    }
+    Ok(all)
+}
+
+fn read_brokers(response: &mut Response) -> Result<Vec<i32>, Code> {
+    let count = response.count()?;
+    (0..count).map(|_| Ok(response.int(4)? as i32)).collect()
+}

@@ -24,6 +24,7 @@ mod queues;
 mod rest_proxy;
 mod sessions;
 mod streams;
+mod topics;
 mod transactions;
 mod upgrade;
 

@@ -11,7 +11,9 @@ use sluice_types::{
 };
 
 use super::decisions::{DecisionSubject, Decisions};
-use crate::{CredentialKind, Grant, Identity, Mode, RequiredRights, RoleList, Rules, Validity};
+use crate::{
+    CredentialKind, Grant, Identity, Mode, RequiredRights, RoleList, Rules, TopicBounds, Validity,
+};
 
 /// The sender of an HTTP request in access checks. Clones are cheap, and share the
 /// decisions about the request.
@@ -213,9 +215,16 @@ impl Caller {
         filter
     }
 
-    /// Returns whether the caller may know of a topic, because it may read from it or write to it.
+    /// Returns whether the caller may know of a topic, because it may read, write or manage it.
     pub fn can_describe(&self, topic: &TopicName) -> bool {
-        self.can_read_some(topic) || self.can_write(topic)
+        self.can_read_some(topic)
+            || self.can_write(topic)
+            || self.is_allowed(|identity| identity.rights().can_manage_topic(topic))
+    }
+
+    /// Returns how far the caller may go with the topics that it manages; `None` if it has no bounds.
+    pub fn topic_bounds(&self) -> Option<TopicBounds> {
+        Some(self.identity()?.rights().topic_bounds())
     }
 
     /// Returns whether the caller may read at least some records of a topic.

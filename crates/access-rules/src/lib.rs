@@ -36,6 +36,7 @@ mod signer;
 mod template;
 mod ticket;
 mod token;
+mod topic_bounds;
 mod value_rule;
 
 pub use bucket::{Bucket, Fraction, NodeShare};
@@ -63,3 +64,4 @@ pub use token::{
     CLOCK_LEEWAY, InvalidKeySet, InvalidToken, InvalidTokenClaimPath, Issuer, KeySet,
     TokenClaimPath,
 };
+pub use topic_bounds::{OutOfBounds, PreviousValue, TopicBounds};

@@ -10,7 +10,7 @@ use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
 use crate::template::{Placeholder, Template};
 use crate::value_rule::ValueRule;
-use crate::{Pattern, Rate, TokenClaimPath};
+use crate::{Pattern, Rate, TokenClaimPath, TopicBounds};
 
 /// The topics, the group and the admin right that a request needs. The default needs no right.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub struct RequiredRights<'a> {
     pub view_schema: Option<&'a str>,
     /// The subjects under which schemas are registered.
     pub register_schemas: Vec<&'a str>,
-    /// The topic that is created or deleted.
+    /// The topic that is created, changed or deleted.
     pub manage_topic: Option<&'a TopicName>,
     pub admin: Option<AdminRight>,
 }
@@ -100,8 +100,12 @@ pub struct RoleRights {
     pub view_schemas: PatternList,
     /// The subjects under which schemas can be registered.
     pub register_schemas: PatternList,
-    /// The topics that can be created and deleted, unless they are denied.
+    /// The topics that can be created, changed and deleted, unless they are denied.
     pub manage_topics: PatternList,
+    /// The most partitions that such a topic can be given.
+    pub(crate) max_partitions: Option<u32>,
+    /// The settings of such a topic that can be given any value.
+    pub(crate) topic_configs: Vec<Pattern>,
     /// Topics that are neither read nor written, whatever the other lists say.
     pub deny: PatternList,
     pub(crate) admin: Option<AdminRight>,
@@ -176,6 +180,7 @@ impl RoleRights {
             view_schemas: allowed(&self.view_schemas),
             register_schemas: allowed(&self.register_schemas),
             manage_topics: allowed(&self.manage_topics),
+            topic_configs: self.topic_configs.clone(),
             deny: self.deny.filled_in(|entry| entry.denied(principal)),
             kafka_user: self.kafka_user.clone(),
             ..**self
@@ -245,6 +250,18 @@ impl Rights {
         self.allows_topic(|role| &role.write, topic)
     }
 
+    /// Returns whether a topic can be created, changed and deleted.
+    pub(crate) fn can_manage_topic(&self, topic: &TopicName) -> bool {
+        self.allows_topic(|role| &role.manage_topics, topic)
+    }
+
+    /// Returns the bounds of all roles together. A role that sets none changes nothing.
+    pub fn topic_bounds(&self) -> TopicBounds {
+        let max_partitions = self.roles.iter().filter_map(|role| role.max_partitions);
+        let configs = self.roles.iter().flat_map(|role| &role.topic_configs);
+        TopicBounds::new(max_partitions.max(), configs.cloned().collect())
+    }
+
     /// Returns whether a group can be used.
     pub fn can_use_group(&self, group: &GroupId) -> bool {
         self.includes(|role| &role.groups, group.as_str())
@@ -288,7 +305,7 @@ impl Rights {
         let subjects = required.register_schemas.iter();
         let subjects = subjects.filter(|it| !self.can_register_schemas(it));
         let topic = required.manage_topic;
-        let topic = topic.filter(|it| !self.allows_topic(|role| &role.manage_topics, it));
+        let topic = topic.filter(|it| !self.can_manage_topic(it));
         let read = read.cloned().map(Right::Read);
         let write = write.cloned().map(Right::Write);
         read.chain(write)

@@ -13,8 +13,8 @@ use crate::prelude::*;
     "access": "enforce", "port": "client_port", "principal": "billing", "credential": "api_key", "roles": ["billing"],
     "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
-    "view_schemas": ["*"], "register_schemas": [], "manage_topics": [], "push_queues": [],
-    "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
+    "view_schemas": ["*"], "register_schemas": [], "manage_topics": [], "topic_configs": [], "push_queues": [],
+    "limits": {"sessions": 20, "max_partitions": 100, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
 }))]
 #[schema(as = WhoamiResult)]
 pub struct WhoamiResponse {
@@ -36,7 +36,7 @@ pub struct WhoamiResponse {
     /// The queues that it may create, change and delete.
     #[schema(value_type = Vec<String>)]
     pub manage_queues: BTreeSet<String>,
-    /// The topics that it may create and delete.
+    /// The topics that it may create, change and delete.
     #[schema(value_type = Vec<String>)]
     pub manage_topics: BTreeSet<String>,
     pub port: ApiPort,
@@ -56,6 +56,9 @@ pub struct WhoamiResponse {
     pub register_schemas: BTreeSet<String>,
     /// The roles of the principal that the access file defines.
     pub roles: Vec<String>,
+    /// The settings that it may give any value in the topics that it manages.
+    #[schema(value_type = Vec<String>)]
+    pub topic_configs: BTreeSet<String>,
     /// The queues that it may describe, besides those that it may manage.
     #[schema(value_type = Vec<String>)]
     pub view_queues: BTreeSet<String>,
@@ -79,6 +82,9 @@ pub struct FilteredTopics {
 /// The limits of a principal; `null` for what is not limited.
 #[derive(Serialize, ToSchema)]
 pub struct PrincipalLimits {
+    /// How many partitions it can give a topic.
+    #[schema(required)]
+    pub max_partitions: Option<u32>,
     /// How many bytes it can write.
     #[schema(required)]
     pub produce_bytes_per_second: Option<u64>,

@@ -4,18 +4,29 @@ use std::collections::BTreeMap;
 
 use crate::prelude::*;
 
+/// What a client is told when it adds partitions.
+pub const KEYS_MOVE: &str = "With more partitions, most keys move to another partition. Existing records stay where they are, so a key's new records can be read before its old ones.";
+
 /// A topic and its partitions.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topic": "orders", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
+#[schema(example = json!({"topic": "orders", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "own_configs": ["retention.ms"], "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
 pub struct TopicDescription {
     pub topic: ApiTopicName,
-    /// Kafka's settings `cleanup.policy`, `retention.bytes` and `retention.ms`. Absent if Kafka does
-    /// not show them, and for a new topic.
+    /// All of Kafka's settings of the topic. Absent if Kafka does not show them, and for a new topic.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub configs: BTreeMap<String, String>,
+    /// The names of the settings that are set on the topic. The others have the brokers' defaults.
+    /// Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub own_configs: Vec<String>,
     /// All partitions, in their order.
     pub partitions: Vec<PartitionDescription>,
+    /// Only after partitions were added: a text for people, which says that keys move.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub warning: Option<String>,
 }
 
 /// A partition. Brokers are named by their ids.
@@ -94,4 +105,38 @@ impl TopicConfigs {
         let configs = serde_json::from_value(value).map(Self);
         configs.map_err(|_| "must be an object whose values are strings".to_owned())
     }
+}
+
+/// What to change in a topic. What is left out stays as it is.
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"partitions": 6, "configs": {"retention.ms": "1209600000"}}))]
+pub struct ChangeTopicRequest {
+    /// The number of partitions afterwards: {min} to {max}, and at least as many as now.
+    pub partitions: Option<Integer<1, 100_000>>,
+    /// New values of Kafka's settings, by name. `null` restores the brokers' default.
+    pub configs: Option<TopicConfigChanges>,
+}
+
+#[derive(Serialize, Deserr)]
+#[deserr(error = FieldErrors, try_from(Value) = Self::parse -> String)]
+pub struct TopicConfigChanges(pub BTreeMap<String, Option<String>>);
+
+inline_schema!(
+    TopicConfigChanges =
+        json!({"type": "object", "additionalProperties": {"type": ["string", "null"]}})
+);
+
+impl TopicConfigChanges {
+    fn parse(value: Value) -> Result<Self, String> {
+        let configs = serde_json::from_value(value).map(Self);
+        configs.map_err(|_| "must be an object whose values are strings or null".to_owned())
+    }
+}
+
+#[derive(Serialize, Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+pub struct DeleteTopicQuery {
+    /// Whether to delete the topic even if a queue uses it
+    pub force: Option<Flag>,
 }

@@ -11,7 +11,8 @@
 //! admin/       for operators: metrics, sessions, groups and their offsets, streams, events, nodes;
 //!              scope/ limits what teams see of these on the client port
 //! console/     the web page that shows these
-//! topics.rs    describes and creates topics
+//! topics.rs    describes and creates topics; topic_changes.rs changes and deletes them
+//! topic_admin.rs  what all APIs check before they create, change or delete a topic
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
@@ -52,6 +53,7 @@ mod streams;
 mod tests;
 mod tickets;
 mod topic_admin;
+mod topic_changes;
 mod topics;
 mod whoami;
 

@@ -1,35 +1,234 @@
-//! Decides who creates and deletes topics, for all APIs that can.
+//! Creates, changes and deletes topics for all APIs that can, so that none of them can forget the
+//! bounds of the caller's roles or the queues that use a topic.
 
-use sluice_kafka::admin::Admin;
+use sluice_access_rules::{OutOfBounds, PreviousValue, TopicBounds};
+use sluice_kafka::Error as KafkaError;
+use sluice_kafka::admin::{
+    Admin, ConfigChanges, ConfigOwner, ConfigSource, Configs, MetadataScope, PartitionMetadata,
+    TopicSettings,
+};
+use sluice_types::QueueSpec;
 
 use crate::prelude::*;
 
-/// Returns what creates or deletes this topic.
-///
-/// # Errors
-/// If the caller does not have the right. If no rules are enforced that could give it, and the
-/// configuration does not give it to everybody. For Kafka's own topics.
-pub(crate) fn topic_admin<'a>(
+/// The most queues that an error names.
+const MAX_NAMED_QUEUES: usize = 10;
+
+/// What is left out stays as it is.
+#[derive(Default)]
+pub(crate) struct TopicChange {
+    /// The number of partitions afterwards.
+    pub(crate) partitions: Option<usize>,
+    pub(crate) configs: ConfigChanges,
+    pub(crate) is_validate_only: bool,
+}
+
+/// Manages one topic for the caller of a request.
+pub(crate) struct TopicAdmin<'a> {
     request: &'a RequestContext,
-    topic: &TopicName,
-) -> Result<Admin<'a>, Problem> {
-    let caller = request.caller();
-    let settings = &request.state().config.access;
-    let required = RequiredRights {
+    admin: Admin<'a>,
+    topic: &'a TopicName,
+}
+
+pub(crate) fn managing_rights(topic: &TopicName) -> RequiredRights<'_> {
+    RequiredRights {
         manage_topic: Some(topic),
         ..RequiredRights::default()
-    };
-    if !caller.has_rights(&required) {
-        return Err(Problem::internal(
-            "the required rights of a request leave out the topic that it manages",
-        ));
     }
-    let detail = if !caller.has_enforced_rules() && !settings.anyone_manages_topics {
-        "Nobody may create or delete topics here: give a role the right manage_topics, or set access.anyone_manages_topics."
-    } else if topic.is_internal() {
-        "Topics whose names begin with __ or with kafka.internal_topic_prefix are internal, and cannot be created or deleted."
-    } else {
-        return Ok(request.admin());
+}
+
+impl<'a> TopicAdmin<'a> {
+    /// # Errors
+    /// If the caller does not have the right. If no rules are enforced that could give it, and the
+    /// configuration does not give it to everybody. For Kafka's own topics.
+    pub(crate) fn new(request: &'a RequestContext, topic: &'a TopicName) -> Result<Self, Problem> {
+        let caller = request.caller();
+        let settings = &request.state().config.access;
+        if !caller.has_rights(&managing_rights(topic)) {
+            return Err(Problem::internal(
+                "the required rights of a request leave out the topic that it manages",
+            ));
+        }
+        let detail = if !caller.has_enforced_rules() && !settings.anyone_manages_topics {
+            "Nobody may create, change or delete topics here: give a role the right manage_topics, or set access.anyone_manages_topics."
+        } else if topic.is_internal() {
+            "Topics whose names begin with __ or with kafka.internal_topic_prefix are internal, and cannot be created, changed or deleted."
+        } else {
+            return Ok(Self {
+                request,
+                admin: request.admin(),
+                topic,
+            });
+        };
+        Err(Problem::new(Code::TopicManagementDisabled, detail))
+    }
+
+    /// Returns the partitions of the new topic; none if the settings were only validated.
+    pub(crate) async fn create(
+        &self,
+        settings: TopicSettings,
+    ) -> Result<Vec<PartitionMetadata>, Problem> {
+        // Kafka takes -1 for its default, and refuses other negative numbers.
+        let count = |number: Option<i32>| usize::try_from(number?).ok();
+        let (partitions, replicas) = match settings.assignment.iter().map(Vec::len).min() {
+            Some(fewest) => (Some(settings.assignment.len()), Some(fewest)),
+            None => (count(settings.partitions), count(settings.replicas)),
+        };
+        self.request.note_change(|| {
+            json!({
+                "partitions": partitions,
+                "replication_factor": replicas,
+                "configs": settings.configs,
+                "validate_only": settings.is_validate_only,
+            })
+        });
+        if let Some(partitions) = partitions {
+            self.check(|bounds| bounds.check_partitions(partitions))?;
+        }
+        for (name, value) in &settings.configs {
+            self.check(|bounds| bounds.check_config(name, PreviousValue::NewTopic, Some(value)))?;
+        }
+        if let Some(replicas) = replicas {
+            let brokers = self.admin.metadata(MetadataScope::NoTopics).await?.brokers;
+            self.check(|bounds| bounds.check_replicas(replicas, brokers.len()))?;
+        }
+        Ok(self.admin.create_topic(self.topic, settings).await?)
+    }
+
+    /// Returns how many partitions were added. A repeated change adds none.
+    pub(crate) async fn change(&self, change: &TopicChange) -> Result<usize, Problem> {
+        self.request.note_change(|| {
+            json!({
+                "partitions": change.partitions,
+                "configs": change.configs,
+                "validate_only": change.is_validate_only,
+            })
+        });
+        let before = self.count_partitions().await?;
+        let total = change.partitions.unwrap_or(before);
+        if total < before {
+            let reason = format!("the topic has {before} partitions, and none can be removed");
+            return Err(KafkaError::TopicRefused(reason).into());
+        }
+        self.check_configs(&change.configs).await?;
+        if total > before {
+            self.check(|bounds| bounds.check_partitions(total))?;
+            // These are two requests to Kafka. If it refuses the second, the first must not be made.
+            self.admin.add_partitions(self.topic, total, true).await?;
+        }
+        let owner = ConfigOwner::Topic(self.topic.clone());
+        self.admin
+            .alter_configs(&owner, &change.configs, change.is_validate_only)
+            .await?;
+        if total == before || change.is_validate_only {
+            return Ok(0);
+        }
+        match self.admin.add_partitions(self.topic, total, false).await {
+            Ok(()) => Ok(total - before),
+            Err(error) if change.configs.is_empty() => Err(error.into()),
+            Err(error) => Err(KafkaError::OutcomeUnknown(format!(
+                "the settings were changed, but adding partitions has failed: {error}"
+            ))
+            .into()),
+        }
+    }
+
+    /// Deletes the topic. If a queue uses it, that must be forced.
+    pub(crate) async fn delete(&self, is_forced: bool) -> Result<(), Problem> {
+        self.request.note_change(|| json!({"force": is_forced}));
+        // Only a caller to whom Kafka shows the topic may learn that a queue uses it.
+        self.count_partitions().await?;
+        let is_user = |queue: &QueueSpec| {
+            queue.topics.contains(self.topic) || queue.dead_letter_topic == *self.topic
+        };
+        if !is_forced {
+            let advice = "Deleting it loses unfinished messages or dead letters. Delete or change the queue first, or force the deletion.";
+            self.refuse_if_used(is_user, advice).await?;
+        }
+        Ok(self.admin.delete_topic(self.topic.clone()).await?)
+    }
+
+    async fn count_partitions(&self) -> Result<usize, Problem> {
+        let scope = MetadataScope::Topic(self.topic.clone());
+        let metadata = self.admin.metadata(scope).await?;
+        Ok(metadata.topics.values().flatten().count())
+    }
+
+    async fn check_configs(&self, changes: &ConfigChanges) -> Result<(), Problem> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let owner = ConfigOwner::Topic(self.topic.clone());
+        let configs = self.admin.configs(&owner).await?;
+        for (name, wanted) in changes {
+            let previous = previous_value(&configs, name);
+            self.check(|bounds| bounds.check_config(name, previous, wanted.as_deref()))?;
+        }
+        let policy = changes.get("cleanup.policy").and_then(Option::as_deref);
+        if policy.is_some_and(|it| it.contains("compact")) {
+            let is_user = |queue: &QueueSpec| queue.dead_letter_topic == *self.topic;
+            let advice = "Compacting it would delete dead letters.";
+            self.refuse_if_used(is_user, advice).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the bounds of the caller's roles. Rules that are only observed refuse nothing.
+    fn check(
+        &self,
+        check: impl FnOnce(&TopicBounds) -> Result<(), OutOfBounds>,
+    ) -> Result<(), Problem> {
+        let caller = self.request.caller();
+        let bounds = caller.topic_bounds();
+        let Some(Err(exceeded)) = bounds.as_ref().map(check) else {
+            return Ok(());
+        };
+        caller.note_exceeded(exceeded.key);
+        if !caller.has_enforced_rules() {
+            return Ok(());
+        }
+        Err(Problem::new(
+            Code::TopicChangeNotAllowed,
+            exceeded.to_string(),
+        ))
+    }
+
+    /// Fails if there is such a queue. The error names only those that the caller may view.
+    async fn refuse_if_used(
+        &self,
+        is_user: impl Fn(&QueueSpec) -> bool,
+        advice: &str,
+    ) -> Result<(), Problem> {
+        let queues = &self.request.state().queues;
+        let mut users = queues.list_latest().await?;
+        users.retain(|(_, spec)| is_user(spec));
+        if users.is_empty() {
+            return Ok(());
+        }
+        let caller = self.request.caller();
+        let mut names = Vec::new();
+        for (name, _) in users.iter().take(MAX_NAMED_QUEUES) {
+            if queues.may_view(name, caller, self.admin.deadline).await? {
+                names.push(name.as_str());
+            }
+        }
+        let which = match names.as_slice() {
+            [] => "a queue that you may not view".to_owned(),
+            [name] => format!("the queue {name}"),
+            names => format!("the queues {}", names.join(", ")),
+        };
+        let detail = format!("The topic {} is used by {which}. {advice}", self.topic);
+        Err(Problem::new(Code::TopicInUse, detail))
+    }
+}
+
+fn previous_value<'a>(configs: &'a Configs, name: &str) -> PreviousValue<'a> {
+    let Some(entry) = configs.get(name) else {
+        return PreviousValue::Unknown;
     };
-    Err(Problem::new(Code::TopicManagementDisabled, detail))
+    match (entry.current.value.as_deref(), entry.current.source) {
+        (Some(value), ConfigSource::Topic) => PreviousValue::Own(value),
+        (Some(value), _) => PreviousValue::Inherited(value),
+        (None, _) => PreviousValue::Unknown,
+    }
 }

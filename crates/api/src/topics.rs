@@ -6,23 +6,26 @@ use actix_web::http::StatusCode;
 use sluice_api_types::topics::{
     CreateTopicRequest, OpenTransaction, PartitionDescription, TopicDescription,
 };
-use sluice_kafka::admin::{MetadataScope, PartitionMetadata, TopicSettings};
+use sluice_kafka::admin::{
+    ConfigOwner, ConfigSource, MetadataScope, PartitionMetadata, TopicSettings,
+};
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
 
 use crate::prelude::*;
-use crate::topic_admin::topic_admin;
+use crate::topic_admin::{TopicAdmin, managing_rights};
+use crate::topic_changes::{CHANGE, DELETE};
 
 pub(crate) static API: ApiDefinition = ApiDefinition::new(
     &[PortKind::Client, PortKind::Admin],
     "topics",
-    &[&DESCRIBE, &CREATE],
+    &[&DESCRIBE, &CREATE, &CHANGE, &DELETE],
 );
 
 operation! {
-    /// Returns the retention of a topic, and its partitions with their brokers and offsets.
+    /// Returns the settings of a topic, and its partitions with their brokers and offsets.
     ///
-    /// With access control, the principal must be allowed to read the topic or to write to it.
+    /// With access control, the principal must be allowed to read, write or manage the topic.
     DESCRIBE: GET "/api/topics/{topic}" => serve_here(describe),
     errors: &[KAFKA_ERRORS, &[TopicNotFound, PartitionUnavailable]],
     openapi: {
@@ -72,6 +75,13 @@ async fn describe(
     request: &RequestContext,
     Describe { topic, .. }: Describe,
 ) -> Result<Reply, Problem> {
+    Reply::json(&describe_topic(request, topic).await?)
+}
+
+pub(crate) async fn describe_topic(
+    request: &RequestContext,
+    topic: TopicName,
+) -> Result<TopicDescription, Problem> {
     let admin = request.admin();
     let metadata = admin.metadata(MetadataScope::Topic(topic.clone())).await?;
     let partitions: Vec<_> = metadata.topics.into_values().flatten().collect();
@@ -96,8 +106,18 @@ async fn describe(
     starts.retain(|at, _| is_operator && held_records(at).is_some());
     let monitor = &request.state().monitor;
     let producers = monitor.producers_of_transactions(&starts).await;
-    let mut configs = admin.topic_configs(topic.clone()).await.unwrap_or_default();
-    configs.retain(|name, _| name.starts_with("retention.") || name == "cleanup.policy");
+    let configs = admin.configs(&ConfigOwner::Topic(topic.clone())).await;
+    let configs = Vec::from_iter(
+        configs
+            .unwrap_or_default()
+            .into_values()
+            .map(|it| it.current),
+    );
+    let own_configs = configs.iter().filter(|it| it.source == ConfigSource::Topic);
+    let own_configs = own_configs.map(|it| it.name.clone()).collect();
+    let configs = configs
+        .into_iter()
+        .filter_map(|it| Some((it.name, it.value?)));
     let described = partitions.into_iter().map(|it| {
         let at = at(&it);
         PartitionDescription {
@@ -108,9 +128,11 @@ async fn describe(
             ..describe_partition(it, logs.get(&at))
         }
     });
-    Reply::json(&TopicDescription {
+    Ok(TopicDescription {
         partitions: described.collect(),
-        configs,
+        configs: configs.collect(),
+        own_configs,
+        warning: None,
         topic: ApiTopicName(topic),
     })
 }
@@ -118,14 +140,14 @@ async fn describe(
 operation! {
     /// Creates a topic.
     ///
-    /// This needs the right `manage_topics`. Without enforced access rules, it needs the setting
-    /// `access.anyone_manages_topics`.
+    /// This needs the right `manage_topics`, and must stay within `max_partitions` and `topic_configs` of
+    /// your roles. Without enforced access rules, it needs the setting `access.anyone_manages_topics`.
     CREATE: POST "/api/topics" => serve_here(create),
     effect: WriteOnce,
     audit: CreateTopic,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
-        TopicManagementDisabled, TopicNotFound, TopicExists, TopicRefused, UnsupportedByDevBroker,
-        OutcomeUnknown,
+        TopicManagementDisabled, TopicChangeNotAllowed, TopicNotFound, TopicExists, TopicRefused,
+        UnsupportedByDevBroker, OutcomeUnknown,
     ]],
     openapi: {
         operation_id = "create_topic",
@@ -145,10 +167,7 @@ impl Input for Create {
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            manage_topic: Some(&self.0.topic.0),
-            ..RequiredRights::default()
-        }
+        managing_rights(&self.0.topic.0)
     }
 }
 
@@ -158,11 +177,9 @@ async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply
         partitions: input.partitions.map(|it| it.count().cast_signed()),
         replicas: input.replication_factor.map(|it| it.count().cast_signed()),
         configs: input.configs.map(|it| it.0).unwrap_or_default(),
-        is_validate_only: false,
+        ..TopicSettings::default()
     };
-    let partitions = topic_admin(request, &topic.0)?
-        .create_topic(&topic.0, settings)
-        .await?;
+    let partitions = TopicAdmin::new(request, &topic.0)?.create(settings).await?;
     let first = sluice_types::Offset::ZERO;
     let end = sluice_types::Offset::ZERO;
     let described = partitions
@@ -171,6 +188,8 @@ async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply
     let response = Reply::json(&TopicDescription {
         topic,
         configs: BTreeMap::new(),
+        own_configs: Vec::new(),
+        warning: None,
         partitions: described.collect(),
     })?;
     Ok(response.with_status(StatusCode::CREATED))

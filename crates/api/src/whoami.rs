@@ -48,6 +48,11 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
     });
     let roles = principal.iter().flat_map(|it| state.access.role_names(it));
     let manages_topics = state.config.access.anyone_manages_topics;
+    let bounds = caller.topic_bounds();
+    let topic_configs = match &bounds {
+        Some(bounds) => sorted_texts(bounds.configs.iter()),
+        None => BTreeSet::from(["*".to_owned()]),
+    };
     Reply::json(&WhoamiResponse {
         access: ApiAccessMode(state.access.mode()),
         admin: admin.map(ApiAdminRight),
@@ -55,6 +60,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         deny: listed(|role| &role.deny, false),
         groups: listed(|role| &role.groups, true),
         limits: PrincipalLimits {
+            max_partitions: bounds.map(|it| it.max_partitions),
             produce_bytes_per_second: rights.and_then(Rights::produce_rate).map(Rate::per_second),
             requests_per_second: rights.and_then(Rights::request_rate).map(Rate::per_second),
             sessions: rights.and_then(Rights::max_sessions),
@@ -68,6 +74,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         read_where: read_where.collect(),
         register_schemas: listed(|role| &role.register_schemas, true),
         roles: roles.map(|role| role.to_string()).collect(),
+        topic_configs,
         view_queues: listed(|role| &role.view_queues, true),
         view_schemas: listed(|role| &role.view_schemas, true),
         write: listed(|role| &role.write, true),

@@ -105,6 +105,7 @@ impl Failure {
     pub(super) fn of_problem(problem: ApiProblem) -> Self {
         let mut message = format!("{}: {}", problem.code, problem.detail);
         let exit_status = match problem.status {
+            403 if problem.is(Code::TopicChangeNotAllowed) => EXIT_REFUSED,
             401 | 403 if !problem.is(Code::TopicManagementDisabled) => {
                 message += " To use another credential, set --api-key or SLUICE_API_KEY.";
                 EXIT_USAGE

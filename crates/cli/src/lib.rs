@@ -35,7 +35,7 @@ pub enum Command {
     Groups(groups::Args),
     /// Manages queues, their messages and their dead letters
     Queues(Box<queues::Args>),
-    /// Lists, shows and creates topics
+    /// Lists, shows, creates, changes and deletes topics
     Topics(topics::Args),
     /// Writes each line of standard input to a topic
     Produce(produce::Args),

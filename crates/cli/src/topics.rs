@@ -1,14 +1,19 @@
-//! `sluice topics` lists, shows and creates topics.
+//! `sluice topics` lists, shows, creates, changes and deletes topics.
 
 use std::collections::BTreeMap;
 
-use sluice_api_types::fields::{ApiTopicName, Integer};
-use sluice_api_types::topics::{CreateTopicRequest, ListedTopic, TopicConfigs, TopicDescription};
+use reqwest::Method;
+use sluice_api_types::fields::{ApiTopicName, Flag, Integer};
+use sluice_api_types::problem::Code;
+use sluice_api_types::topics::{
+    ChangeTopicRequest, CreateTopicRequest, DeleteTopicQuery, KEYS_MOVE, ListedTopic,
+    TopicConfigChanges, TopicConfigs, TopicDescription,
+};
 use sluice_types::TopicName;
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::table::Table;
-use super::terminal::show_progress;
+use super::terminal::{confirm, show_progress};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -22,7 +27,7 @@ pub struct Args {
 enum Command {
     /// Lists the topics
     List,
-    /// Shows a topic's retention, offsets and open transactions
+    /// Shows a topic's settings, offsets and open transactions
     Show { topic: TopicName },
     /// Creates a topic
     Create {
@@ -37,6 +42,36 @@ enum Command {
         #[arg(long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
         configs: Vec<(String, String)>,
     },
+    /// Adds partitions to a topic, or changes its settings
+    Change(ChangeArgs),
+    /// Deletes a topic with all its records
+    Delete {
+        topic: TopicName,
+        /// Deletes it even if a queue uses it
+        #[arg(long)]
+        force: bool,
+        /// Does not ask
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+struct ChangeArgs {
+    topic: TopicName,
+    /// The number of partitions afterwards. Most keys then move to another partition
+    #[arg(long, group = "change", value_name = "NUMBER")]
+    partitions: Option<u32>,
+    /// One of Kafka's settings. Can be repeated
+    #[arg(long = "config", group = "change", value_name = "NAME=VALUE", value_parser = parse_setting)]
+    configs: Vec<(String, String)>,
+    /// A setting that gets the brokers' default again. Can be repeated
+    #[arg(long = "reset", group = "change", value_name = "NAME")]
+    resets: Vec<String>,
+    /// Does not ask before it adds partitions
+    #[arg(long)]
+    yes: bool,
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
@@ -60,6 +95,14 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
             return Ok(());
         }
         Command::Show { topic } => client.get(&["api", "topics", topic.as_str()]),
+        Command::Change(args) => return change(client, args).await,
+        Command::Delete { topic, force, yes } => {
+            confirm(
+                &format!("Delete the topic {topic} with all its records?"),
+                *yes,
+            )?;
+            return delete(client, topic, *force).await;
+        }
         Command::Create {
             topic,
             partitions,
@@ -77,6 +120,47 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     };
     let topic: TopicDescription = client.fetch(request).await?;
     client.print(&topic, &describe(&topic));
+    Ok(())
+}
+
+async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
+    let path = ["api", "topics", args.topic.as_str()];
+    if let Some(total) = args.partitions {
+        let topic: TopicDescription = client.fetch(client.get(&path)).await?;
+        let before = topic.partitions.len();
+        if total as usize > before {
+            let question = format!("{KEYS_MOVE} Go from {before} to {total} partitions, for good?");
+            confirm(&question, args.yes)?;
+        }
+    }
+    let resets = args.resets.iter().map(|name| (name.clone(), None));
+    let configs = args.configs.iter().cloned();
+    let configs = configs.map(|(name, value)| (name, Some(value)));
+    let request = client
+        .request(Method::PATCH, &path)
+        .json(&ChangeTopicRequest {
+            partitions: args.partitions.map(|count| Integer(count.into())),
+            configs: Some(TopicConfigChanges(resets.chain(configs).collect())),
+        });
+    let topic: TopicDescription = client.fetch(request).await?;
+    let mut text = describe(&topic);
+    text.extend(topic.warning.is_some().then(|| format!("\n{KEYS_MOVE}\n")));
+    client.print(&topic, &text);
+    Ok(())
+}
+
+async fn delete(client: &Client, topic: &TopicName, is_forced: bool) -> Result<(), Failure> {
+    let query = DeleteTopicQuery {
+        force: Some(Flag(is_forced)),
+    };
+    let request = client.request(Method::DELETE, &["api", "topics", topic.as_str()]);
+    if let Err(mut failure) = client.send(request.query(&query)).await {
+        if failure.has_code(Code::TopicInUse) {
+            failure.message += " On the command line, add --force.";
+        }
+        return Err(failure);
+    }
+    client.print_text(&format!("{topic} is deleted\n"));
     Ok(())
 }
 
@@ -99,8 +183,15 @@ fn describe(topic: &TopicDescription) -> String {
         return partitions;
     }
     let configs = Table::of(topic.configs.keys())
-        .text("FIELD", |name| name)
+        .text("SETTING", |name| name)
         .text("VALUE", |name| &topic.configs[name])
+        .text("SET BY", |name| {
+            if topic.own_configs.contains(name) {
+                "topic"
+            } else {
+                "brokers"
+            }
+        })
         .render();
     format!("{configs}\n{partitions}")
 }

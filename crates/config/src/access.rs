@@ -14,7 +14,7 @@ section! {
         /// Whether other machines can use the client port without an access file. Anyone who can connect
         /// can then read and write everything that this node can.
         pub open: bool = boolean().default(false),
-        /// Whether clients can create and delete topics while no access rules are enforced.
+        /// Whether clients can create, change and delete topics, without any bounds, while no access rules are enforced.
         pub anyone_manages_topics: bool = boolean().default(false),
     }
 }

@@ -13,7 +13,7 @@ use sluice_calls::problem::Code;
 
 /// The values of the label `method`. Clients may send any text as method, but the number of labels
 /// must stay limited.
-const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "DELETE", "other"];
+const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "other"];
 
 /// The metrics of the HTTP API. Requests are counted by route template, not by path.
 #[derive(Debug, MetricStorage)]

@@ -107,6 +107,22 @@ impl TestKafka {
         .await;
     }
 
+    /// Begins to move a partition to this broker alone.
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn reassign(&self, topic: &str, partition: i32, to: &Broker) -> Result<(), Error> {
+        let partition = ReassignablePartition::default()
+            .with_partition_index(partition)
+            .with_replicas(Some(vec![node_id(to)]));
+        let topic = ReassignableTopic::default()
+            .with_name(text(topic))
+            .with_partitions(vec![partition]);
+        let request = AlterPartitionReassignmentsRequestData::default().with_topics(vec![topic]);
+        send_raw(self.first_address(), "reassign a partition", &request).await?;
+        Ok(())
+    }
+
     /// Makes broker `id` the preferred leader of the selected topics, and starts an election for
     /// them.
     async fn elect(

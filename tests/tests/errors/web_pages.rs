@@ -151,7 +151,7 @@ async fn a_configured_origin_has_the_whole_api() {
     );
     assert_eq!(
         allowed.header("access-control-allow-methods"),
-        Some("GET, HEAD, POST, PUT, DELETE")
+        Some("GET, HEAD, POST, PUT, PATCH, DELETE")
     );
     assert_eq!(
         allowed.header("access-control-allow-headers"),

@@ -83,17 +83,12 @@ async fn topics_and_brokers_are_described() {
         404,
         404,
     );
-    for (method, path) in [
-        (Method::GET, "acls"),
-        (Method::PUT, "topics/t/configs/c"),
-        (Method::PATCH, "topics/t"),
-    ] {
-        expect_error(
-            client.call(method, &format!("{cluster}/{path}"), ()).await,
-            501,
-            501,
-        );
-    }
+    let links = format!("{cluster}/links");
+    expect_error(client.call(Method::GET, &links, ()).await, 501, 501);
+    let acls = format!("{cluster}/acls");
+    expect_error(client.call(Method::GET, &acls, ()).await, 400, 40002);
+    let setting = format!("{cluster}/broker-configs/log.cleaner.backoff.ms");
+    expect_error(client.call(Method::DELETE, &setting, ()).await, 403, 40301);
 }
 
 #[tokio::test]
@@ -109,7 +104,11 @@ async fn groups_are_described_with_their_lag() {
     instance.read(5).await;
     let offsets = json!({"offsets": [{"topic": topic.name(), "partition": 0, "offset": 1}]});
     instance.post("/offsets", offsets).await.expect(200);
-    assert_eq!(get(client, &group).await["state"], "STABLE");
+    let described = get(client, &group).await;
+    assert_eq!(
+        [&described["state"], &described["type"]],
+        ["STABLE", "CLASSIC"]
+    );
     let listed = get(client, &groups).await;
     assert!(
         listed["data"]
@@ -119,6 +118,11 @@ async fn groups_are_described_with_their_lag() {
             .any(|it| it["consumer_group_id"] == instance.group)
     );
     let member = get(client, &format!("{group}/consumers")).await["data"][0]["consumer_id"].clone();
+    let assignments = format!("{group}/consumers/{}/assignments", member.as_str().unwrap());
+    let assigned = format!("{assignments}/{}/partitions/0", topic.name());
+    let assigned = get(client, &assigned).await;
+    assert_eq!(assigned["kind"], "KafkaConsumerAssignment");
+    assert_eq!(get(client, &assignments).await["data"], json!([assigned]));
     let lag = get(client, &format!("{group}/lags")).await["data"][0].clone();
     assert_eq!(
         [&lag["current_offset"], &lag["log_end_offset"], &lag["lag"]],

@@ -26,6 +26,8 @@ pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
         view_schemas: patterns(&mut role, "view_schemas"),
         register_schemas: patterns(&mut role, "register_schemas"),
         manage_topics: patterns(&mut role, "manage_topics"),
+        max_partitions: role.value("max_partitions", "a number from 1", positive),
+        topic_configs: role.list("topic_configs"),
         deny: patterns(&mut role, "deny"),
         admin: role.value("admin", "\"metrics\", \"read\" or \"write\"", |value| {
             AdminRight::from_name(value.as_str()?)

@@ -258,6 +258,7 @@ mod tests {
             selection: None,
             push: None,
             resets: None,
+            change: None,
         }
     }
 

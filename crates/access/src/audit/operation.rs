@@ -162,6 +162,9 @@ pub struct AuditedRequest<'a> {
     /// The URL and the name of the secret with which a queue is to push.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub push: Option<serde_json::Value>,
+    /// What the request changes in a topic, in a broker or in Kafka's ACLs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change: Option<serde_json::Value>,
 }
 
 /// The action of a request in the audit log.
@@ -222,7 +225,13 @@ pub enum AuditedAction {
     PurgeQueue,
     DeleteQueue,
     CreateTopic,
+    /// Adds partitions to a topic, or changes its settings.
+    ChangeTopic,
     DeleteTopic,
+    /// Changes the settings of a broker, or the defaults of all.
+    ChangeBroker,
+    CreateAcls,
+    DeleteAcls,
     /// Writes records.
     Produce,
     /// Writes records in a transaction, which may also commit.
@@ -282,6 +291,10 @@ impl AuditedAction {
             | Self::DeleteQueue
             | Self::CreateTopic
             | Self::DeleteTopic
+            | Self::ChangeTopic
+            | Self::ChangeBroker
+            | Self::CreateAcls
+            | Self::DeleteAcls
             | Self::Drain
             | Self::Undrain
             | Self::Remove => ActionKind::Change,

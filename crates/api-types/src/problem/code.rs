@@ -103,8 +103,12 @@ codes! {
             action: "Use `localhost` or an IP address, or add the name to `http.allowed_hosts` or `admin.allowed_hosts`.",
         }
         TopicManagementDisabled = "topic_management_disabled", 403, "Topics cannot be changed", Client, Refused {
-            cause: "Topics cannot be created or deleted without access rules, or if their name begins with `__`.",
+            cause: "Topics cannot be created, changed or deleted without access rules, or if their name begins with `__`.",
             action: "Give a [role](../operate/roles.md) the right `manage_topics`, or set `access.anyone_manages_topics`.",
+        }
+        TopicChangeNotAllowed = "topic_change_not_allowed", 403, "Outside the bounds of your roles", Client, Refused {
+            cause: "The principal may manage the topic, but not give it these partitions, replicas or settings. Nothing changed.",
+            action: "Correct the request as `detail` says, or widen the [bounds](../operate/roles.md#bounds-for-topics) of a role.",
         }
         RouteNotFound = "route_not_found", 404, "No such path", Client, Refused {
             cause: "This port has no such path. Metrics and the lists of sessions and nodes are on the admin port.",
@@ -159,7 +163,7 @@ codes! {
             action: "Correct it as `detail` says, or use another subject.",
         }
         TopicRefused = "topic_refused", 422, "Kafka refuses the topic", Client, Refused {
-            cause: "Kafka refuses to create or delete the topic.",
+            cause: "Kafka refuses to create, change or delete the topic.",
             action: "Correct the request as `detail` says.",
         }
         SchemaMismatch = "schema_mismatch", 422, "A value does not fit its schema", Client, Refused {
@@ -404,6 +408,10 @@ codes! {
         TopicExists = "topic_exists", 409, "The topic exists", Client, Refused {
             cause: "The topic already exists, and was not changed.",
             action: "After a retry, this usually means that the first attempt succeeded.",
+        }
+        TopicInUse = "topic_in_use", 409, "A queue uses the topic", Client, Refused {
+            cause: "The request would delete a topic that a queue reads, or delete or compact its dead-letter topic. Nothing changed.",
+            action: "Delete or change the queue first. To delete the topic anyway, add `force=true`.",
         }
         KafkaAccessDenied = "kafka_access_denied", 403, "Kafka refuses access", Kafka, Refused {
             cause: "Kafka rejects the credentials of the Kafka user, or an ACL denies it the request.",

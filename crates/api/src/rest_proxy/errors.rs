@@ -28,7 +28,10 @@ pub(super) fn number(problem: &Problem) -> u64 {
     chosen.unwrap_or_else(|| match problem.code {
         Code::InvalidBase64 => 400,
         Code::Unauthorized => 40101,
-        Code::AccessDenied | Code::KafkaAccessDenied | Code::TopicManagementDisabled => 40301,
+        Code::AccessDenied
+        | Code::KafkaAccessDenied
+        | Code::TopicManagementDisabled
+        | Code::TopicChangeNotAllowed => 40301,
         Code::TopicNotFound => 40401,
         Code::PartitionNotFound => 40402,
         Code::ConsumerNotFound => 40403,
@@ -105,6 +108,6 @@ pub(super) async fn v1_read(_: &RequestContext, _: Path) -> Result<Reply, Proble
 }
 
 pub(super) async fn left_out(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
-    let detail = "Sluice does not have this part of version 3. It writes records, creates and deletes topics, and describes clusters, brokers, topics, partitions, consumer groups and their lag. Use Kafka's own tools for the rest.";
+    let detail = "Sluice has the parts of version 3 that Apache Kafka has, and this path is not one of them.";
     Err(Problem::new(Code::RouteNotFound, detail).numbered(501))
 }

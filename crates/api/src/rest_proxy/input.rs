@@ -127,6 +127,20 @@ pub(super) fn parameter<T: FromStr<Err: Display>>(
         .map_err(|error| invalid_field(name, error))
 }
 
+/// Returns a parameter of the query; `None` if it is missing or empty.
+pub(super) fn query_parameter<T: FromStr<Err: Display>>(
+    request: &RequestContext,
+    name: &str,
+) -> Result<Option<T>, Problem> {
+    let (query, _) = request.query();
+    let mut sent = form_urlencoded::parse(query.as_bytes());
+    let found = sent.find(|(key, value)| key == name && !value.is_empty());
+    let parsed = found.map(|(_, value)| value.parse());
+    parsed
+        .transpose()
+        .map_err(|error| invalid_field(name, error))
+}
+
 pub(super) fn path_partition(request: &RequestContext) -> Result<Option<Partition>, Problem> {
     let partition = parameter::<PartitionNumber>(request, "partition");
     Ok(partition.map_err(|_| no_partition())?.map(|it| it.0))

@@ -7,7 +7,14 @@
 //! consume.rs    v2: polls an instance, and seeks
 //! commit.rs     v2: commits the offsets of an instance
 //! resources.rs  v3: clusters, topics, consumer groups and their lag
+//! replicas.rs   v3: the replicas, reassignments and offsets of partitions
+//! topic_changes.rs  v3: creates and deletes topics, and adds partitions
+//! configs.rs    v3: reads and changes the settings of topics and brokers
+//! acls.rs       v3: lists, creates and deletes Kafka's ACLs
+//! cluster_admin.rs  v3: who may read and change ACLs and the settings of brokers
+//! cluster.rs    v3: the cluster of a path, and the links in responses
 //! records.rs    v3: writes records, also as a stream
+//! batch.rs      v3: writes the records of `records:batch`
 //! writing.rs    converts and sends the records of both versions
 //! input.rs      media types, paths and bodies, parsed as leniently as those servers do
 //! errors.rs     the body, the number and the status of an error
@@ -15,7 +22,12 @@
 //! The OpenAPI document leaves these routes out: Confluent's describes them, and
 //! `docs/reference/rest-proxy.md` lists them.
 
+mod acls;
+mod batch;
+mod cluster;
+mod cluster_admin;
 mod commit;
+mod configs;
 mod consume;
 mod errors;
 mod input;
@@ -23,9 +35,11 @@ mod instances;
 mod metadata;
 mod produce;
 mod records;
+mod replicas;
 mod resources;
 #[cfg(test)]
 mod tests;
+mod topic_changes;
 mod writing;
 
 use crate::prelude::*;
@@ -103,7 +117,7 @@ static V2_ROUTES: [&sluice_http::route::Route; 24] = [
     operation!(GET "/topics/{topic}/partitions/{partition}/offsets", Read View, serve_here(metadata::offsets)),
     operation!(POST "/topics/{topic}", WriteOnce Produce, serve_here(produce::produce), when_busy: Refuse(Write)),
     operation!(POST "/topics/{topic}/partitions/{partition}", WriteOnce Produce, serve_here(produce::produce), when_busy: Refuse(Write)),
-    operation!(POST "/admin/topics", WriteOnce CreateTopic, serve_here(resources::create_topic)),
+    operation!(POST "/admin/topics", WriteOnce CreateTopic, serve_here(topic_changes::create_topic)),
     operation!(POST "/consumers/{group}", Subscribe, instances::Create => instances::create),
     operation!(DELETE instance!(""), Delete, crate::sessions::Delete => instances::delete),
     operation!(GET instance!("/subscription"), View, instances::GetSubscription => instances::subscription),
@@ -121,18 +135,19 @@ static V2_ROUTES: [&sluice_http::route::Route; 24] = [
 ];
 
 #[rustfmt::skip]
-static V3_ROUTES: [&sluice_http::route::Route; 24] = [
+static V3_ROUTES: [&sluice_http::route::Route; 56] = [
     operation!(GET "/v3/clusters", Read View, serve_here(resources::clusters)),
     operation!(GET cluster!(""), Read View, serve_here(resources::clusters)),
     operation!(GET cluster!("/brokers"), Read View, serve_here(resources::brokers)),
     operation!(GET cluster!("/brokers/{broker}"), Read View, serve_here(resources::brokers)),
     operation!(GET cluster!("/topics"), Read View, serve_here(resources::topics)),
-    operation!(POST cluster!("/topics"), WriteOnce CreateTopic, serve_here(resources::create_topic)),
+    operation!(POST cluster!("/topics"), WriteOnce CreateTopic, serve_here(topic_changes::create_topic)),
     operation!(GET cluster!("/topics/{topic}"), Read View, serve_here(resources::topics)),
-    operation!(DELETE cluster!("/topics/{topic}"), WriteOnce DeleteTopic, serve_here(resources::delete_topic)),
+    operation!(DELETE cluster!("/topics/{topic}"), WriteOnce DeleteTopic, serve_here(topic_changes::delete_topic)),
     operation!(GET cluster!("/topics/{topic}/partitions"), Read View, serve_here(resources::partitions)),
     operation!(GET cluster!("/topics/{topic}/partitions/{partition}"), Read View, serve_here(resources::partitions)),
     operation!(POST cluster!("/topics/{topic}/records"), WriteOnce Produce, serve_records(), when_busy: Refuse(Write)),
+    operation!(POST cluster!("/topics/{topic}/records:batch"), WriteOnce Produce, serve_here(batch::produce), when_busy: Refuse(Write)),
     operation!(GET cluster!("/consumer-groups"), Read View, serve_here(resources::groups)),
     operation!(GET cluster!("/consumer-groups/{group}"), Read View, serve_here(resources::groups)),
     operation!(GET cluster!("/consumer-groups/{group}/consumers"), Read View, serve_here(resources::consumers)),
@@ -140,7 +155,38 @@ static V3_ROUTES: [&sluice_http::route::Route; 24] = [
     operation!(GET cluster!("/consumer-groups/{group}/lags"), Read View, serve_here(resources::lags)),
     operation!(GET cluster!("/consumer-groups/{group}/lags/{topic}/partitions/{partition}"), Read View, serve_here(resources::lags)),
     operation!(GET cluster!("/consumer-groups/{group}/lag-summary"), Read View, serve_here(resources::lag_summary)),
-    operation!(PATCH cluster!("/topics/{topic}"), Read View, serve_here(errors::left_out)),
+    operation!(PATCH cluster!("/topics/{topic}"), Write ChangeTopic, serve_here(topic_changes::add_partitions)),
+    operation!(GET cluster!("/consumer-groups/{group}/consumers/{consumer}/assignments"), Read View, serve_here(resources::assignments)),
+    operation!(GET cluster!("/consumer-groups/{group}/consumers/{consumer}/assignments/{topic}/partitions/{partition}"), Read View, serve_here(resources::assignments)),
+    operation!(GET cluster!("/topics/{topic}/partitions/{partition}/offset"), Read View, serve_here(replicas::offsets)),
+    operation!(GET cluster!("/topics/{topic}/partitions/{partition}/replicas"), Read View, serve_here(replicas::of_partition)),
+    operation!(GET cluster!("/topics/{topic}/partitions/{partition}/replicas/{broker}"), Read View, serve_here(replicas::of_partition)),
+    operation!(GET cluster!("/brokers/{broker}/partition-replicas"), Read View, serve_here(replicas::of_broker)),
+    operation!(GET cluster!("/topics/-/partitions/-/reassignment"), Read View, serve_here(replicas::reassignments)),
+    operation!(GET cluster!("/topics/{topic}/partitions/-/reassignment"), Read View, serve_here(replicas::reassignments)),
+    operation!(GET cluster!("/topics/{topic}/partitions/{partition}/reassignment"), Read View, serve_here(replicas::reassignments)),
+    operation!(GET cluster!("/topics/-/configs"), Read View, serve_here(configs::of_topics)),
+    operation!(POST cluster!("/topics/-/configs:alter"), Write ChangeTopic, serve_here(configs::alter_topics)),
+    operation!(GET cluster!("/brokers/-/configs"), Read View, serve_here(configs::of_brokers)),
+    operation!(GET cluster!("/topics/{topic}/configs"), Read View, serve_here(configs::of_topics)),
+    operation!(GET cluster!("/topics/{topic}/configs/{config}"), Read View, serve_here(configs::of_topics)),
+    operation!(PUT cluster!("/topics/{topic}/configs/{config}"), Write ChangeTopic, serve_here(configs::alter_topic)),
+    operation!(DELETE cluster!("/topics/{topic}/configs/{config}"), Write ChangeTopic, serve_here(configs::alter_topic)),
+    operation!(POST cluster!("/topics/{topic}/configs:alter"), Write ChangeTopic, serve_here(configs::alter_topic)),
+    operation!(GET cluster!("/brokers/{broker}/configs"), Read View, serve_here(configs::of_brokers)),
+    operation!(GET cluster!("/brokers/{broker}/configs/{config}"), Read View, serve_here(configs::of_brokers)),
+    operation!(PUT cluster!("/brokers/{broker}/configs/{config}"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(DELETE cluster!("/brokers/{broker}/configs/{config}"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(POST cluster!("/brokers/{broker}/configs:alter"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(GET cluster!("/broker-configs"), Read View, serve_here(configs::of_cluster)),
+    operation!(GET cluster!("/broker-configs/{config}"), Read View, serve_here(configs::of_cluster)),
+    operation!(PUT cluster!("/broker-configs/{config}"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(DELETE cluster!("/broker-configs/{config}"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(POST cluster!("/broker-configs:alter"), Write ChangeBroker, serve_here(configs::alter_brokers)),
+    operation!(GET cluster!("/acls"), Read View, serve_here(acls::list)),
+    operation!(POST cluster!("/acls"), Write CreateAcls, serve_here(acls::create)),
+    operation!(POST cluster!("/acls:batch"), Write CreateAcls, serve_here(acls::create_batch)),
+    operation!(DELETE cluster!("/acls"), Write DeleteAcls, serve_here(acls::delete)),
     operation!(GET "/v3/{rest:.*}", Read View, serve_here(errors::left_out)),
     operation!(POST "/v3/{rest:.*}", Read View, serve_here(errors::left_out)),
     operation!(PUT "/v3/{rest:.*}", Read View, serve_here(errors::left_out)),

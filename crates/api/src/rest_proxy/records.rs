@@ -250,6 +250,29 @@ async fn write(
     texts: Vec<Bytes>,
     buffered: Reservation,
 ) -> (Vec<u8>, usize) {
+    let mut lines = Vec::new();
+    let mut written = 0;
+    for result in write_each(request, topic, texts, buffered).await {
+        let line = match result {
+            Ok(mut line) => {
+                written += 1;
+                line["error_code"] = 200.into();
+                line
+            }
+            Err(problem) => v3_body(&problem),
+        };
+        lines.extend(format!("{line}\r\n").bytes());
+    }
+    (lines, written)
+}
+
+/// Writes records, and describes each one that was written.
+pub(super) async fn write_each(
+    request: &RequestContext,
+    topic: &TopicName,
+    texts: Vec<Bytes>,
+    buffered: Reservation,
+) -> Vec<Result<Value, Problem>> {
     let used_bytes = texts.iter().map(|text| text.len() as u64).sum();
     let mut batch = Batch {
         request,
@@ -277,16 +300,13 @@ async fn write(
             .await
             .map(Vec::into_iter)
     };
-    let mut lines = Vec::new();
-    let mut written = 0;
+    let mut results = Vec::new();
     for parts in prepared {
-        let line = parts.and_then(|[key, value]| {
+        let result = parts.and_then(|[key, value]| {
             let outcome = outcomes.as_mut().map_err(|problem| problem.clone())?.next();
             let outcome = outcome.ok_or_else(|| Problem::internal("a record has no outcome"))?;
             let record = outcome.map_err(|error| record_problem(&error, topic))?;
-            written += 1;
             Ok(json!({
-                "error_code": 200,
                 "cluster_id": request.path_param("cluster"),
                 "topic_name": topic,
                 "partition_id": record.partition,
@@ -296,9 +316,9 @@ async fn write(
                 "value": value,
             }))
         });
-        lines.extend(format!("{}\r\n", line.unwrap_or_else(|problem| v3_body(&problem))).bytes());
+        results.push(result);
     }
-    (lines, written)
+    results
 }
 
 /// What the records that are sent together share.

@@ -1,118 +1,24 @@
-//! Describes clusters, brokers, topics and consumer groups in version 3, and creates and deletes
-//! topics. A handler returns a list, or the one item that the path names.
+//! Describes clusters, brokers, topics and consumer groups in version 3. A handler returns a list, or
+//! the one item that the path names.
 
-use std::fmt::Display;
-
-use actix_web::http::StatusCode;
-use percent_encoding::utf8_percent_encode;
-use serde::Deserialize;
-use sluice_kafka::admin::{
-    ClusterMetadata, GroupDescription, MetadataScope, PartitionMetadata, TopicSettings,
-};
+use sluice_kafka::AclOperation;
+use sluice_kafka::admin::{GroupDescription, MetadataScope};
 use sluice_kafka::client::require_all;
 
+use super::cluster::{Cluster, encoded, is_named};
 use super::errors::not_found;
-use super::input::{Lenient, Path, is_listed, parameter, read};
-use super::instances::RESERVED;
+use super::input::{Path, is_listed, query_parameter};
 use crate::admin::scope::Scope;
 use crate::prelude::*;
-use crate::topic_admin::topic_admin;
-
-/// The cluster of a request, with the links to its parts.
-struct Cluster<'a> {
-    request: &'a RequestContext,
-    metadata: ClusterMetadata,
-    url: String,
-}
-
-fn encoded(name: &str) -> impl Display {
-    utf8_percent_encode(name, RESERVED)
-}
-
-impl<'a> Cluster<'a> {
-    async fn find(request: &'a RequestContext, scope: MetadataScope) -> Result<Self, Problem> {
-        let metadata = request.admin().metadata(scope).await?;
-        if parameter::<String>(request, "cluster")?.is_some_and(|id| id != metadata.cluster_id) {
-            return Err(not_found("cluster: GET /v3/clusters has its id"));
-        }
-        let base_url = request.state().config.rest_proxy.base_url.clone();
-        let base_url = base_url.unwrap_or_else(|| request.client_base_url());
-        let url = format!("{base_url}/v3/clusters/{}", encoded(&metadata.cluster_id));
-        Ok(Self {
-            request,
-            metadata,
-            url,
-        })
-    }
-
-    fn link(&self, path: impl Display) -> Value {
-        json!({"related": format!("{}{path}", self.url)})
-    }
-
-    /// Adds what every resource has. `path` alternates between kinds and names.
-    fn resource(&self, kind: &str, path: &str, mut members: Value) -> Value {
-        let id = &self.metadata.cluster_id;
-        let segments: Vec<&str> = path.split('/').skip(1).collect();
-        let names = segments.chunks(2).map(|pair| match pair {
-            [kind, name] => format!("/{}={name}", kind.trim_end_matches('s')),
-            other => format!("/{}", other.concat()),
-        });
-        let name = format!("crn:///kafka={id}{}", names.collect::<String>());
-        members["kind"] = format!("Kafka{kind}").into();
-        members["metadata"] = json!({"self": format!("{}{path}", self.url), "resource_name": name});
-        members["cluster_id"] = id.as_str().into();
-        members
-    }
-
-    /// Returns the only item if the path has this parameter, otherwise the list.
-    fn respond(
-        &self,
-        parameter: &str,
-        kind: &str,
-        list_path: &str,
-        items: impl Iterator<Item = Value>,
-    ) -> Result<Reply, Problem> {
-        let data: Vec<Value> = items.collect();
-        if !self.request.path_param(parameter).is_empty() {
-            return Reply::json(data.first().ok_or_else(|| not_found(parameter))?);
-        }
-        let url = format!("{}{list_path}", self.url);
-        Reply::json(
-            &json!({"kind": format!("Kafka{kind}List"), "metadata": {"self": url, "next": null}, "data": data}),
-        )
-    }
-
-    fn topic(&self, name: &TopicName, partitions: &[PartitionMetadata]) -> Value {
-        let path = format!("/topics/{name}");
-        self.resource(
-            "Topic",
-            &path,
-            json!({
-                "topic_name": name,
-                "is_internal": name.is_internal(),
-                "replication_factor": partitions.first().map_or(0, |it| it.replicas.len()),
-                "partitions_count": partitions.len(),
-                "partitions": self.link(format!("{path}/partitions")),
-                "configs": self.link(format!("{path}/configs")),
-                "partition_reassignments": self.link(format!("{path}/partitions/-/reassignment")),
-                "authorized_operations": [],
-            }),
-        )
-    }
-}
-
-/// Returns whether the path has no such parameter, or this value for it.
-fn is_named(request: &RequestContext, name: &str, value: impl Display) -> bool {
-    parameter::<String>(request, name)
-        .is_ok_and(|named| named.is_none_or(|it| it == value.to_string()))
-}
 
 pub(super) async fn clusters(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
     let cluster = Cluster::find(request, MetadataScope::NoTopics).await?;
+    let controller = request.admin().broker_roles().await?.controller;
     let item = cluster.resource(
         "Cluster",
         "",
         json!({
+            "controller": controller.map(|id| cluster.link(format!("/brokers/{id}"))),
             "acls": cluster.link("/acls"),
             "brokers": cluster.link("/brokers"),
             "broker_configs": cluster.link("/broker-configs"),
@@ -129,6 +35,7 @@ pub(super) async fn clusters(request: &RequestContext, _: Path) -> Result<Reply,
 
 pub(super) async fn brokers(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
     let cluster = Cluster::find(request, MetadataScope::NoTopics).await?;
+    let racks = request.admin().broker_roles().await?.racks;
     let brokers = cluster
         .metadata
         .brokers
@@ -143,6 +50,7 @@ pub(super) async fn brokers(request: &RequestContext, _: Path) -> Result<Reply, 
                 "broker_id": broker.id,
                 "host": broker.host,
                 "port": broker.port,
+                "rack": racks.get(&broker.id),
                 "configs": cluster.link(format!("{path}/configs")),
                 "partition_replicas": cluster.link(format!("{path}/partition-replicas")),
             }),
@@ -152,15 +60,18 @@ pub(super) async fn brokers(request: &RequestContext, _: Path) -> Result<Reply, 
 }
 
 pub(super) async fn topics(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
-    let scope = path
-        .topic
-        .clone()
-        .map_or(MetadataScope::AllTopics, MetadataScope::Topic);
-    let cluster = Cluster::find(request, scope).await?;
+    let cluster = Cluster::with_topics(request, &path).await?;
     let topics = cluster.metadata.topics.iter();
-    let topics = topics.filter(|(name, _)| path.topic.is_some() || is_listed(request, name));
-    let items = topics.map(|(name, partitions)| cluster.topic(name, partitions));
-    cluster.respond("topic", "Topic", "/topics", items)
+    let mut items =
+        Vec::from_iter(topics.map(|(name, partitions)| cluster.topic(name, partitions)));
+    if query_parameter(request, "include_authorized_operations")? == Some(true)
+        && let (Some(topic), [item]) = (&path.topic, items.as_mut_slice())
+    {
+        let acls = request.admin().topic_acls(&[topic]).await?[0];
+        let operations = AclOperation::KNOWN.iter().filter(|it| acls.allows(**it));
+        item["authorized_operations"] = operations.map(ToString::to_string).collect();
+    }
+    cluster.respond("topic", "Topic", "/topics", items.into_iter())
 }
 
 pub(super) async fn partitions(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
@@ -208,6 +119,8 @@ pub(super) async fn groups(request: &RequestContext, path: Path) -> Result<Reply
             "consumer_group_id": group.id,
             "is_simple": group.is_simple,
             "partition_assignor": group.assignor,
+            "type": group.protocol.to_uppercase(),
+            "is_mixed_consumer_group": false,
             "state": group.state.replace("Rebalance", "_Rebalance").to_uppercase(),
             "coordinator": group.coordinator.map(|id| cluster.link(format!("/brokers/{id}"))),
             "consumers": cluster.link(format!("{path}/consumers")),
@@ -269,6 +182,40 @@ pub(super) async fn consumers(request: &RequestContext, path: Path) -> Result<Re
         )
     });
     cluster.respond("consumer", "Consumer", &list, items)
+}
+
+pub(super) async fn assignments(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
+    let (cluster, group) = find_group(request, &path).await?;
+    let mut members = group.members.iter();
+    let member = members.find(|it| is_named(request, "consumer", &it.member_id));
+    let member = member.ok_or_else(|| not_found("consumer"))?;
+    let group_path = group_path(&group);
+    let list = format!(
+        "{group_path}/consumers/{}/assignments",
+        encoded(&member.member_id)
+    );
+    let partitions = member.partitions.iter().filter(|at| {
+        is_listed(request, &at.topic)
+            && is_named(request, "topic", &at.topic)
+            && is_named(request, "partition", at.partition)
+    });
+    let items = partitions.map(|at| {
+        let partition_path = format!("{}/partitions/{}", at.topic, at.partition);
+        let members = json!({
+            "consumer_group_id": group.id,
+            "consumer_id": member.member_id,
+            "topic_name": at.topic,
+            "partition_id": at.partition,
+            "partition": cluster.link(format!("/topics/{partition_path}")),
+            "lag": cluster.link(format!("{group_path}/lags/{partition_path}")),
+        });
+        cluster.resource(
+            "ConsumerAssignment",
+            &format!("{list}/{partition_path}"),
+            members,
+        )
+    });
+    cluster.respond("partition", "ConsumerAssignment", &list, items)
 }
 
 /// Returns the lag in each partition for which the group has committed, in the topics that the
@@ -348,96 +295,4 @@ pub(super) async fn lag_summary(request: &RequestContext, path: Path) -> Result<
         "max_lag_consumer": cluster.link(format!("{path}/consumers/{}", encoded(text("consumer_id")))),
         "max_lag_partition": cluster.link(format!("/topics/{}/partitions/{}", text("topic_name"), largest["partition_id"])),
     })))
-}
-
-/// Strimzi's `POST /admin/topics` has the first three members.
-#[derive(Deserialize)]
-pub(super) struct NewTopic {
-    topic_name: TopicName,
-    partitions_count: Option<Lenient<i32>>,
-    replication_factor: Option<Lenient<i32>>,
-    replicas_assignments: Option<Vec<Value>>,
-    configs: Option<Vec<NewConfig>>,
-    validate_only: Option<Lenient<bool>>,
-}
-
-#[derive(Deserialize)]
-struct NewConfig {
-    name: String,
-    value: Option<Lenient<String>>,
-}
-
-impl Input for NewTopic {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let topic: Self = read(request).await?;
-        if topic
-            .replicas_assignments
-            .as_ref()
-            .is_none_or(Vec::is_empty)
-        {
-            Ok(topic)
-        } else {
-            Err(invalid_field(
-                "replicas_assignments",
-                "is not supported: send partitions_count and replication_factor",
-            ))
-        }
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            manage_topic: Some(&self.topic_name),
-            ..RequiredRights::default()
-        }
-    }
-}
-
-pub(super) async fn create_topic(
-    request: &RequestContext,
-    input: NewTopic,
-) -> Result<Reply, Problem> {
-    let admin = topic_admin(request, &input.topic_name)?;
-    let cluster = Cluster::find(request, MetadataScope::NoTopics).await?;
-    let configs = input.configs.into_iter().flatten();
-    let settings = TopicSettings {
-        partitions: input.partitions_count.map(|it| it.0),
-        replicas: input.replication_factor.map(|it| it.0),
-        configs: configs
-            .filter_map(|it| Some((it.name, it.value?.0)))
-            .collect(),
-        is_validate_only: input.validate_only.is_some_and(|it| it.0),
-    };
-    let status = if settings.is_validate_only {
-        StatusCode::OK
-    } else {
-        StatusCode::CREATED
-    };
-    let partitions = admin.create_topic(&input.topic_name, settings).await?;
-    Ok(Reply::json(&cluster.topic(&input.topic_name, &partitions))?.with_status(status))
-}
-
-pub(super) struct OldTopic(TopicName);
-
-impl Input for OldTopic {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.read_json().await?;
-        request.path_topic().map(Self)
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            manage_topic: Some(&self.0),
-            ..RequiredRights::default()
-        }
-    }
-}
-
-pub(super) async fn delete_topic(
-    request: &RequestContext,
-    OldTopic(topic): OldTopic,
-) -> Result<Reply, Problem> {
-    let admin = topic_admin(request, &topic)?;
-    Cluster::find(request, MetadataScope::NoTopics).await?;
-    admin.delete_topic(topic).await?;
-    Ok(Reply::no_content())
 }

@@ -186,6 +186,15 @@ impl ClusterQueues {
         Ok(self.lookup(name))
     }
 
+    /// Returns all queues after a linearizable read. It checks no rights.
+    ///
+    /// # Errors
+    /// If no majority responds.
+    pub async fn list_latest(&self) -> Result<Vec<(QueueName, Arc<QueueSpec>)>, Error> {
+        self.0.registry.catch_up().await?;
+        Ok(self.0.registry.queues())
+    }
+
     /// Returns a queue if this node knows at least this revision of it, or else after a linearizable
     /// read.
     pub async fn lookup_from(

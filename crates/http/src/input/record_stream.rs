@@ -116,6 +116,7 @@ impl RecordStream {
             target: None,
             selection: None,
             resets: None,
+            change: None,
             push: None,
         };
         let counts = Counts {

@@ -66,6 +66,7 @@ pub(crate) struct KnownDetails {
     pub selection: Option<serde_json::Value>,
     pub resets: Option<serde_json::Value>,
     pub push: Option<serde_json::Value>,
+    pub change: Option<serde_json::Value>,
     /// The size of the request's body.
     pub body_bytes: u64,
     /// The node that served the request, if it is not the one that got it.
@@ -150,6 +151,20 @@ impl RequestContext {
     /// Notes for the audit log which offsets the request resets. A later call replaces it.
     pub fn note_resets(&self, resets: impl FnOnce() -> serde_json::Value) {
         self.details.add(|details| details.resets = Some(resets()));
+    }
+
+    /// Notes for the audit log what the request changes in a topic, in a broker or in Kafka's ACLs.
+    /// Of a long description, only the beginning is kept, as a text.
+    pub fn note_change(&self, change: impl FnOnce() -> serde_json::Value) {
+        const MAX_CHARS: usize = 16_384;
+        self.details.add(|details| {
+            let change = change();
+            let text = change.to_string();
+            details.change = Some(match text.char_indices().nth(MAX_CHARS) {
+                Some((end, _)) => text[..end].into(),
+                None => change,
+            });
+        });
     }
 
     /// Describes the end of the stream that this request opens, for the audit log.
@@ -347,6 +362,7 @@ impl<'a> RequestRecord<'a> {
             target: details.target,
             selection: details.selection,
             resets: details.resets,
+            change: details.change,
             push: details.push,
         };
         self.state.access.audit.record(request, counts);

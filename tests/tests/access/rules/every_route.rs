@@ -72,6 +72,8 @@ async fn call_of(
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("GET", "/api/topics/{topic}") => (WithRights, 200, json!(null)),
         ("POST", "/api/topics") => (WithRights, 201, json!({"topic": unique("billing.new")})),
+        ("PATCH", "/api/topics/{topic}") => (WithRights, 200, json!({"partitions": 2})),
+        ("DELETE", "/api/topics/{topic}") => (WithRights, 204, json!(null)),
         ("PUT", "/api/consumers/{id}/subscription") => {
             (Owner, 200, json!({"topic_pattern": topic}))
         }
@@ -194,6 +196,10 @@ async fn call_of(
     if (method, path) == ("DELETE", "/api/groups/{group}") {
         let kafka = TestKafka::shared().await;
         kafka.commit(&group, topic, [(0, 1)]).await.unwrap();
+    }
+    let mut path = path.to_owned();
+    if path == "/api/topics/{topic}" && method != "GET" {
+        path = path.replace("{topic}", &create_topic("billing.new", 0).await);
     }
     let mut path = path
         .replace("{topic}", topic)
@@ -689,6 +695,12 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
     let mut routes: Vec<(&str, &str)> = rows.collect();
     // The other requests need the instance.
     routes.sort_by_key(|route| *route == ("DELETE", "consumers/{group}/instances/{instance}"));
+    let changed_topic = create_topic("billing.new", 0).await;
+    let setting = json!([{"name": "compression.type", "value": "gzip"}]);
+    let acl = json!({
+        "resource_type": "TOPIC", "resource_name": "t", "pattern_type": "LITERAL",
+        "principal": "User:u", "host": "*", "operation": "READ", "permission": "ALLOW",
+    });
     let at = json!([{"topic": topic, "partition": 0, "offset": 0}]);
     for (method, template) in routes.into_iter().filter(|(_, path)| !path.is_empty()) {
         let end = template.rsplit('/').next().unwrap();
@@ -699,6 +711,15 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
             ("POST", "{topic}" | "{partition}") => json!({"records": [{"value": "dg=="}]}),
             ("POST", "topics") if template.starts_with("v3") => json!({"topic_name": new_topic}),
             ("POST", "topics") => json!({"topic_name": unique("billing.new")}),
+            ("PATCH", _) => json!({"partitions_count": 2}),
+            ("PUT", _) => json!({"value": "gzip"}),
+            ("POST", "configs:alter") if template.contains("/-/") => {
+                json!({"data": [{"topic_name": changed_topic, "configs": setting}]})
+            }
+            ("POST", "configs:alter" | "broker-configs:alter") => json!({"data": setting}),
+            ("POST", "records:batch") => json!({"entries": [{"id": "1"}]}),
+            ("POST", "acls") => acl.clone(),
+            ("POST", "acls:batch") => json!({"data": [acl]}),
             ("POST", "subscription") => json!({"topics": [topic]}),
             (_, "assignments" | "offsets" | "positions" | "beginning" | "end") => {
                 json!({"partitions": at})
@@ -708,10 +729,10 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
         let path = format!("/{template}/?timeout=60000")
             .replace(
                 "{topic}",
-                if method == "DELETE" {
-                    &new_topic
-                } else {
-                    &topic
+                match (method, end) {
+                    ("DELETE", "{topic}") => &new_topic,
+                    ("PATCH", _) | (_, "{config}" | "configs:alter") => &changed_topic,
+                    _ => &topic,
                 },
             )
             .replace(
@@ -719,6 +740,7 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
                 clusters["data"][0]["cluster_id"].as_str().unwrap(),
             )
             .replace("{group}", &group)
+            .replace("{config}", "compression.type")
             .replace("{instance}", "i");
         let path = ["{partition}", "{broker}", "{consumer}"]
             .iter()
@@ -750,9 +772,14 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
             other.text
         );
         let own = ask(&alice).await;
+        let is_for_operators = template.contains("/acls")
+            || (template.contains("/broker") && template.contains("configs"));
+        let may_be_missing = ["{broker}", "{consumer}", "{partition}/reassignment"]
+            .iter()
+            .any(|part| template.contains(part));
         let is_expected = match (method, end) {
-            (_, "{broker}" | "{consumer}") => [200, 404].contains(&own.status),
-            ("PATCH", _) => own.status == 501,
+            _ if is_for_operators => own["error_code"] == 40301,
+            _ if may_be_missing => [200, 404].contains(&own.status),
             (_, "{topic}") if template.contains("{instance}") => own.status == 501,
             ("GET", "records") => own.text.contains("hers") && !own.text.contains("foreign"),
             _ => own.status < 300,

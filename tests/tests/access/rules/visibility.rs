@@ -124,7 +124,8 @@ async fn a_principal_is_told_who_it_is_and_what_it_may_do() {
         "view_queues": ["*"], "manage_queues": ["billing-jobs"], "push_queues": [],
         "view_schemas": [], "register_schemas": [], "read_where": [], "manage_topics": [],
         "deny": ["payments.cards"], "admin": null,
-        "limits": {"sessions": 20, "requests_per_second": 200,
+        "topic_configs": [],
+        "limits": {"sessions": 20, "max_partitions": 100, "requests_per_second": 200,
                    "produce_bytes_per_second": 20 << 20},
     });
     assert_eq!(
@@ -146,7 +147,8 @@ async fn without_access_control_everybody_may_do_everything() {
         "access": "off", "port": "client_port", "principal": null, "credential": null, "roles": [], "read": ["*"], "write": ["*"],
         "groups": ["*"], "view_queues": ["*"], "manage_queues": ["*"], "push_queues": ["*"], "deny": [], "admin": "write",
         "view_schemas": ["*"], "register_schemas": ["*"], "read_where": [], "manage_topics": [],
-        "limits": {"sessions": null, "requests_per_second": null,
+        "topic_configs": ["*"],
+        "limits": {"sessions": null, "max_partitions": null, "requests_per_second": null,
                    "produce_bytes_per_second": null},
     });
     assert_eq!(whoami(&node.client()).await, expected);

@@ -12,8 +12,15 @@ mod mesh_header;
 mod names;
 mod rule;
 
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
+
 pub use expiry::{certificate_expiries, certificate_expiry};
 pub use mesh_header::{InvalidMeshHeader, RemoteEnd};
 pub(crate) use mesh_header::{MeshHeader, TrustedHeader};
 pub use names::CertificateNames;
 pub(crate) use rule::{CertificateRule, NamePattern, find_principal};
+
+fn parse(der: &[u8]) -> Option<CertificateInner<Raw>> {
+    CertificateInner::from_der(der).ok()
+}

@@ -2,6 +2,11 @@
 
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::der::{Tag, Tagged};
+use x509_cert::name::Name;
+
+use super::parse;
 
 /// The names of a client, from its certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,16 +18,18 @@ pub struct CertificateNames {
     pub common_names: Vec<String>,
 }
 
-/// The object identifier 2.5.4.3 in DER.
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-
-/// The DER tags of UTF8String, PrintableString, TeletexString and IA5String.
-const TEXT_TAGS: [u8; 4] = [0x0c, 0x13, 0x14, 0x16];
+const TEXT_TAGS: [Tag; 4] = [
+    Tag::Utf8String,
+    Tag::PrintableString,
+    Tag::TeletexString,
+    Tag::Ia5String,
+];
 
 impl CertificateNames {
     /// Reads the names in a certificate that has been verified. A certificate that cannot be read
     /// has no names.
     pub fn from_der(certificate: &[u8]) -> Self {
+        let common = parse(certificate).and_then(|it| common_names(it.tbs_certificate().subject()));
         let certificate = CertificateDer::from(certificate);
         let Ok(certificate) = EndEntityCert::try_from(&certificate) else {
             return Self::default();
@@ -30,40 +37,23 @@ impl CertificateNames {
         Self {
             uris: certificate.valid_uri_names().map(str::to_owned).collect(),
             dns: certificate.valid_dns_names().map(str::to_owned).collect(),
-            common_names: common_names(certificate.subject()).unwrap_or_default(),
+            common_names: common.unwrap_or_default(),
         }
     }
 }
 
-/// Reads a subject, which is a sequence of sets of attributes (RFC 5280, section 4.1.2.4). Returns
-/// `None` if any part of it cannot be read.
-fn common_names(subject: &[u8]) -> Option<Vec<String>> {
-    let mut names = Vec::new();
-    for (_, set) in der_values(subject)? {
-        for (_, attribute) in der_values(set)? {
-            if let [(_, COMMON_NAME), (tag, text)] = der_values(attribute)?[..] {
-                let text = str::from_utf8(text).ok();
-                names.push(text.filter(|_| TEXT_TAGS.contains(&tag))?.to_owned());
-            }
-        }
-    }
-    Some(names)
-}
-
-/// Splits DER into the tags and the contents of its values, each of less than 64 KiB.
-pub(super) fn der_values(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    let mut values = Vec::new();
-    while let [tag, rest @ ..] = der {
-        let (length, rest) = match rest {
-            [length @ ..=0x7f, rest @ ..] | [0x81, length, rest @ ..] => (u16::from(*length), rest),
-            [0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
-            _ => return None,
-        };
-        let (contents, rest) = rest.split_at_checked(length.into())?;
-        values.push((*tag, contents));
-        der = rest;
-    }
-    Some(values)
+/// Returns `None` if one of them is not text, so that no name is judged without the others.
+fn common_names(subject: &Name) -> Option<Vec<String>> {
+    let names = subject
+        .iter()
+        .filter(|it| it.oid == COMMON_NAME)
+        .map(|name| {
+            let text = str::from_utf8(name.value.value()).ok()?;
+            TEXT_TAGS
+                .contains(&name.value.tag())
+                .then(|| text.to_owned())
+        });
+    names.collect()
 }
 
 #[cfg(test)]
@@ -90,11 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn the_common_name_is_read_from_a_complete_subject() {
-        // O=shop, CN=till
-        let subject = b"\x31\x0d\x30\x0b\x06\x03\x55\x04\x0a\x0c\x04shop\
-                        \x31\x0d\x30\x0b\x06\x03\x55\x04\x03\x13\x04till";
-        assert_eq!(common_names(subject).unwrap(), ["till"]);
-        assert_eq!(common_names(&subject[..subject.len() - 1]), None);
+    fn the_common_names_are_read_from_a_subject() {
+        let subject = "CN=till,O=shop".parse().unwrap();
+        assert_eq!(common_names(&subject).unwrap(), ["till"]);
+        let with_integer = "CN=till,CN=#020101".parse().unwrap();
+        assert_eq!(common_names(&with_integer), None);
     }
 }

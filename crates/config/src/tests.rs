@@ -6,6 +6,7 @@ use sluice_formats::SchemaRegistryCredentials;
 
 use super::*;
 
+mod chart_schema;
 mod docs_page;
 
 fn env(pairs: &[(&str, &str)]) -> Env {

@@ -125,7 +125,10 @@ impl Sessions {
         let guard = EndGuard::new(claim.clone(), end_reason.clone(), events, on_end);
         let (spec_sender, spec) = watch::channel(Arc::new(request.spec.clone()));
         let env = self.0.env.clone();
+        // A login has no certificate of its own, and may not have reached this node yet.
         let kafka_user = request.spec.kafka_user.as_ref();
+        let is_known = |user| env.kafka.accounts.login(Some(user)).is_ok();
+        let kafka_user = kafka_user.filter(|user| !user.is_login() || is_known(*user));
         let login = env.kafka.accounts.login(kafka_user).ok();
         let index = self.0.next_arbiter.fetch_add(1, Ordering::Relaxed) as usize;
         let arbiter = &self.0.arbiters[index % self.0.arbiters.len()];

@@ -9,7 +9,11 @@
 
 use std::time::Duration;
 
+use sluice_kafka::AclOperation;
+use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{AccountLogin, RDKafkaErrorCode as Code};
+use sluice_runtime::Deadline;
+use sluice_types::AssignmentMode;
 use tokio::time::Instant;
 
 use super::Member;
@@ -18,6 +22,10 @@ use super::setup::Setup;
 /// If a repeated fetch is not refused within this time, access is allowed again. The broker may
 /// delay its response by half a second, because it waits for data of other partitions.
 const MAX_DENIAL_DELAY: Duration = Duration::from_secs(1);
+
+/// How often a session of a Kafka login asks whether its user may still read.
+const ACL_INTERVAL: Duration = Duration::from_secs(30);
+const ACL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which access Kafka has refused, and the progress of the check whether Kafka still refuses it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -67,6 +75,7 @@ pub(super) struct AccessCheck {
     denied: Option<DeniedAccess>,
     /// The login whose password the Kafka consumer has got last.
     login: Option<AccountLogin>,
+    acls_asked_at: Option<Instant>,
 }
 
 impl AccessCheck {
@@ -132,6 +141,42 @@ impl AccessCheck {
     fn restore(&mut self) -> AccessStep {
         self.denied = None;
         AccessStep::Restore
+    }
+
+    /// If it is due, asks Kafka whether the user of a login has lost the ACL to read a topic. A session
+    /// with a full buffer sends no fetch that Kafka could refuse, and a slow client would go on reading.
+    pub(super) fn ask_for_acls(
+        &mut self,
+        setup: &Setup,
+        member: &Member,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        setup.login_user()?;
+        if self
+            .acls_asked_at
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            < ACL_INTERVAL
+        {
+            return None;
+        }
+        self.acls_asked_at = Some(Instant::now());
+        let topics = match &member.metadata.mode {
+            AssignmentMode::Subscribed => setup.spec.topics.clone(),
+            AssignmentMode::Assigned { partitions, .. } => {
+                partitions.topics().keys().cloned().collect()
+            }
+        };
+        let setup = setup.clone();
+        Some(async move {
+            let admin = Admin {
+                kafka: &setup.env.kafka,
+                identity: setup.kafka_identity(),
+                deadline: Deadline::after(ACL_TIMEOUT),
+            };
+            let acls = admin.topic_acls(&Vec::from_iter(&topics)).await;
+            let mut known = acls.iter().flatten().filter(|it| !it.are_unknown());
+            known.any(|it| !it.allows(AclOperation::Read))
+        })
     }
 
     /// Gives the Kafka consumer the current password of the session's Kafka user. It is used for

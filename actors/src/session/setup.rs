@@ -6,7 +6,8 @@ use sluice_kafka::member::MemberSettings;
 use sluice_kafka::{Cursor, Kafka, SessionMetadata};
 use sluice_runtime::{Budget, Count, ResponseBudget};
 use sluice_types::{
-    AssignmentMode, Claim, Clock, CreationStamp, KafkaIdentity, SessionSpec, Timestamp,
+    AssignmentMode, Claim, Clock, CreationStamp, KafkaIdentity, KafkaUserName, SessionSpec,
+    Timestamp,
 };
 use tokio::sync::Notify;
 
@@ -89,6 +90,11 @@ impl Setup {
 
     pub(super) fn kafka_identity(&self) -> KafkaIdentity {
         KafkaIdentity::shared(self.spec.kafka_user.clone())
+    }
+
+    /// Returns the session's Kafka user, if its client sends the credentials.
+    pub(super) fn login_user(&self) -> Option<&KafkaUserName> {
+        self.spec.kafka_user.as_ref().filter(|user| user.is_login())
     }
 
     /// Returns whether the node has a lease, whether or not this session needs one.

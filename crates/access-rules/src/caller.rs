@@ -111,8 +111,16 @@ impl Caller {
     }
 
     /// Returns the caller that these rules make of a sender whose credential was checked earlier.
-    /// `None` if the sender is not known, and the rules are enforced.
+    /// `None` if the sender is not known and the rules are enforced, and for a Kafka login that they do
+    /// not accept: it must not be served as the node's own Kafka user.
     pub fn of_sender(rules: Option<&Rules>, sender: Option<IdentifiedSender>) -> Option<Self> {
+        let credential = sender.as_ref().map(|it| it.credential);
+        let accepts_logins = rules.is_some_and(Rules::accepts_kafka_logins);
+        if credential == Some(CredentialKind::KafkaLogin) && !accepts_logins {
+            return None;
+        }
+        // Without an access file, only the admin port has requests without a sender.
+        let rules = rules.filter(|rules| rules.has_file() || sender.is_some());
         let Some(rules) = rules else {
             return Some(Self::UNRESTRICTED);
         };
@@ -166,8 +174,16 @@ impl Caller {
     /// by Kafka.
     pub fn kafka_user(&self) -> Option<&KafkaUserName> {
         let restricted = self.restricted.as_ref()?;
-        let kafka_user = restricted.identity.rights().kafka_user();
+        let identity = &restricted.identity;
+        let of_login = identity.login_user.as_ref();
+        let kafka_user = of_login.or_else(|| identity.rights().kafka_user());
         kafka_user.filter(|_| restricted.mode == Mode::Enforce)
+    }
+
+    /// Returns whether the caller has sent its own Kafka login. Its rights then say little: before it
+    /// gets anything that the node has read as another user, Kafka must be asked.
+    pub fn has_kafka_login(&self) -> bool {
+        self.identity().is_some_and(|it| it.login_user.is_some())
     }
 
     /// Returns the Kafka identity of the caller's requests that belong to no session and no queue.

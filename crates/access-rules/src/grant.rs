@@ -23,6 +23,9 @@ pub struct Validity {
     pub key: Option<KeyHash>,
     /// Whether a ticket stands in for the credential.
     pub is_ticket: bool,
+    /// The Kafka login, about which Kafka is asked again from time to time.
+    #[serde(skip)]
+    pub login: Option<crate::LoginDigest>,
 }
 
 impl Rules {
@@ -47,6 +50,7 @@ impl Rules {
                 self.has_certificate_rule_for(name)
             }
             CredentialKind::Anonymous => self.anonymous().is_some(),
+            CredentialKind::KafkaLogin => validity.login.is_some(),
             CredentialKind::Signature | CredentialKind::Ticket => false,
         };
         (is_known && validity.end.is_none_or(|end| now < end)).then(|| {

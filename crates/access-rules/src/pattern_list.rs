@@ -68,6 +68,11 @@ impl PatternList {
         self.entries.patterns.iter().chain(filled)
     }
 
+    /// Returns whether the access file has no entry in this list.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.patterns.is_empty() && self.entries.templates.is_empty()
+    }
+
     /// Returns the first entry that has such a pattern, as it is written in the access file.
     pub(crate) fn find_entry(&self, is_wanted: impl Fn(&Pattern) -> bool) -> Option<String> {
         if let Some(pattern) = self.entries.patterns.iter().find(|it| is_wanted(it)) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp};
 
 use crate::certificate::{CertificateRule, MeshHeader, NamePattern, find_principal};
+use crate::kafka_login::{LoginUse, role_of_acls};
 use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
 use crate::value_rule::ValueRule;
@@ -29,6 +30,7 @@ pub enum Mode {
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     pub(crate) mode: Mode,
+    pub(crate) logins: LoginUse,
     pub(crate) fingerprint: String,
     pub(crate) roles: BTreeMap<RoleName, Arc<RoleRights>>,
     pub(crate) value_rule: ValueRule,
@@ -55,6 +57,8 @@ pub(crate) struct KeyEntry {
 pub struct Identity {
     principal: Arc<Principal>,
     rights: Arc<Rights>,
+    /// The Kafka user of a principal that sends its own Kafka login.
+    pub(crate) login_user: Option<KafkaUserName>,
 }
 
 impl Identity {
@@ -209,11 +213,17 @@ impl Rules {
     /// Returns a principal with its rights: those of the roles that its credential names, and of
     /// those that the file has for its name. Roles that the file does not define are ignored.
     pub fn identify(&self, principal: Principal) -> Identity {
-        let roles = self.roles_of(&principal).map(|(_, rights)| rights);
+        let login_user = self.login_user(&principal.name);
+        let mut roles = Vec::from_iter(self.roles_of(&principal).map(|(_, rights)| rights));
+        if login_user.is_some() {
+            let of_acls = role_of_acls(&roles);
+            roles.extend(of_acls);
+        }
         let rights = Rights::new(roles, &principal, &self.value_rule);
         Identity {
             rights: Arc::new(rights),
             principal: Arc::new(principal),
+            login_user,
         }
     }
 

@@ -1,39 +1,23 @@
 //! Creates and opens tickets, which stand in for a credential in a URL.
 //!
-//! ```text
-//!   "ticket_" base64url( nonce | the grant as JSON, sealed with ChaCha20-Poly1305 (RFC 8439) )
-//! ```
-//! No node stores a ticket. It is encrypted because proxies log URLs, and the grant has the name
-//! and claims of a user.
-
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
-use ring::hkdf::{HKDF_SHA256, Salt};
-use ring::rand::{self, SystemRandom};
+//! A ticket is `ticket_` and a sealed grant. No node stores it. It is encrypted because proxies log
+//! URLs, and the grant has the name and claims of a user.
 
 use crate::Grant;
+use crate::sealing::{SealingKeys, random};
 
 const PREFIX: &str = "ticket_";
 
-/// The keys for tickets. The first one seals, and all open.
+/// The keys for tickets.
 #[derive(Debug, Default)]
-pub struct TicketKeys(Vec<LessSafeKey>);
+pub struct TicketKeys(SealingKeys);
 
 impl TicketKeys {
-    /// Whoever has a ticket can test guesses of the secret, so a short one is not used.
-    pub const MIN_SECRET_BYTES: usize = 16;
+    pub const MIN_SECRET_BYTES: usize = SealingKeys::MIN_SECRET_BYTES;
 
-    /// Derives the keys from the secrets that all nodes of a cluster have (RFC 5869).
+    /// Derives the keys from the secrets that all nodes of a cluster have.
     pub fn from_secrets<'a>(cluster: &str, secrets: impl Iterator<Item = &'a [u8]>) -> Self {
-        let salt = Salt::new(HKDF_SHA256, cluster.as_bytes());
-        let secrets = secrets.filter(|secret| secret.len() >= Self::MIN_SECRET_BYTES);
-        let keys = secrets.filter_map(|secret| {
-            let material = salt.extract(secret);
-            let key = material.expand(&[b"sluice ticket 1"], &CHACHA20_POLY1305);
-            Some(LessSafeKey::new(key.ok()?.into()))
-        });
-        Self(keys.collect())
+        Self(SealingKeys::derive("sluice ticket 1", cluster, secrets))
     }
 
     /// Creates a key that only this process has.
@@ -45,31 +29,13 @@ impl TicketKeys {
     /// Returns the ticket for a grant; `None` if there is no key. Without a grant, the ticket
     /// identifies nobody.
     pub fn seal(&self, grant: Option<&Grant>) -> Option<String> {
-        let key = self.0.first()?;
-        let nonce = random::<NONCE_LEN>()?;
-        let mut sealed = serde_json::to_vec(&grant).ok()?;
-        let unique = Nonce::assume_unique_for_key(nonce);
-        key.seal_in_place_append_tag(unique, Aad::empty(), &mut sealed)
-            .ok()?;
-        let bytes = [&nonce[..], &sealed].concat();
-        Some(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+        Some(format!("{PREFIX}{}", self.0.seal(&grant)?))
     }
 
     /// Returns the grant in a ticket of this cluster. It may have ended.
     pub fn open(&self, ticket: &str) -> Option<Grant> {
-        let bytes = URL_SAFE_NO_PAD.decode(ticket.strip_prefix(PREFIX)?).ok()?;
-        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
-        self.0.iter().find_map(|key| {
-            let nonce = Nonce::assume_unique_for_key(*nonce);
-            let mut sealed = sealed.to_vec();
-            let json = key.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
-            serde_json::from_slice(json).ok()
-        })
+        self.0.open(ticket.strip_prefix(PREFIX)?)
     }
-}
-
-fn random<const N: usize>() -> Option<[u8; N]> {
-    Some(rand::generate(&SystemRandom::new()).ok()?.expose())
 }
 
 #[cfg(test)]

@@ -8,17 +8,19 @@ use std::time::Duration;
 use prometheus::Registry;
 use sluice_access_rules::{
     Caller, CertificateNames, CredentialKind, Grant, IdentifiedSender, Identity, InvalidMeshHeader,
-    InvalidToken, KeyHash, Mode, Rules, TicketKeys, Validity,
+    InvalidToken, KeyHash, Mode, Rules, SealingKeys, TicketKeys, Validity,
 };
 use sluice_config::{ClusterSettings, Config};
+use sluice_kafka::{KafkaCredentials, KafkaUsers};
 use sluice_runtime::{Deadline, Tasks};
 pub use sluice_types::AccessMode;
-use sluice_types::{Clock, IssuerName, Principal, RoleName, Timestamp};
+use sluice_types::{Clock, IssuerName, KafkaUserName, PortKind, Principal, RoleName, Timestamp};
 use tokio::sync::watch;
 
 use crate::audit::AuditLog;
 use crate::credential::{InvalidCredential, RequestCredentials};
 use crate::kafka_users::KafkaUserFiles;
+use crate::logins::KafkaLogins;
 use crate::remote_end::remote_end;
 use crate::rules_file::{RulesFileError, watch_file};
 use crate::status_metrics;
@@ -28,10 +30,12 @@ use crate::webhook::SecretFiles;
 /// The authentication of requests with the access rules that are in force. Clones share the rules.
 #[derive(Clone)]
 pub struct AccessControl {
-    /// `None` without an access file: everybody can do everything.
+    /// `None` without access control: everybody can do everything.
     rules: watch::Sender<Option<Arc<Rules>>>,
     pub(crate) tokens: Arc<TokenVerifier>,
     ticket_keys: Arc<TicketKeys>,
+    /// `None` unless `access.kafka_logins` is set.
+    pub logins: Option<Arc<KafkaLogins>>,
     pub(crate) kafka_users: Arc<KafkaUserFiles>,
     pub(crate) secret_files: Arc<SecretFiles>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -46,6 +50,8 @@ pub enum StartError {
     Rules(#[from] RulesFileError),
     #[error("the audit log cannot be written to {target}")]
     Audit { target: String, source: io::Error },
+    #[error("the system has no random numbers")]
+    NoRandomNumbers,
     #[error("metrics cannot be registered")]
     Metrics(#[from] prometheus::Error),
 }
@@ -59,6 +65,12 @@ pub enum NotIdentified {
     InvalidCredential(InvalidCredential),
     /// The request has a token, and the keys of its issuer cannot be fetched.
     IssuerUnavailable(IssuerName),
+    /// The request has a Kafka login, and others may have read it.
+    PlainConnection,
+    /// The request has a new Kafka login, which has waited too long behind others.
+    TooManyLogins,
+    /// Kafka cannot be asked about the login.
+    Kafka(sluice_kafka::Error),
 }
 
 impl AccessControl {
@@ -77,7 +89,17 @@ impl AccessControl {
     ) -> Result<Self, StartError> {
         let node = config.cluster.node_name.clone();
         let audit = AuditLog::start(&config.audit, node, Arc::clone(clock), metrics, tasks)?;
-        let access = Self::new(ticket_keys(&config.cluster), Arc::clone(clock), audit);
+        let mut access = Self::new(ticket_keys(&config.cluster), Arc::clone(clock), audit);
+        if config.access.kafka_logins {
+            let claim = config.access.kafka_token_claim.clone();
+            let logins = KafkaLogins::new(claim, login_keys(&config.cluster), Arc::clone(clock));
+            let logins = logins.ok_or(StartError::NoRandomNumbers)?;
+            tasks.spawn("kafka_logins", Arc::clone(&logins).forget_unused());
+            access.logins = Some(logins);
+            if config.access.file.is_none() {
+                access.set_rules(Arc::new(Rules::of_kafka_logins()));
+            }
+        }
         if let Some(path) = &config.access.file {
             tasks.spawn(
                 "access_file",
@@ -93,6 +115,7 @@ impl AccessControl {
             rules: watch::Sender::new(None),
             tokens: Arc::default(),
             ticket_keys: Arc::new(ticket_keys),
+            logins: None,
             kafka_users: Arc::default(),
             secret_files: Arc::default(),
             clock,
@@ -198,7 +221,7 @@ impl AccessControl {
             let validity = Validity {
                 end,
                 key,
-                is_ticket: false,
+                ..Validity::default()
             };
             Ok(Caller::restricted(identity, credential, rules.mode()).with_validity(validity))
         };
@@ -220,6 +243,18 @@ impl AccessControl {
             let now = self.clock.now();
             if let Some(identity) = rules.identify_key_hash(&hash, now) {
                 return found(identity, CredentialKind::ApiKey, None, Some(hash));
+            }
+            if let Some(logins) = self.logins.as_ref().filter(|_| rules.is_for_kafka(&secret)) {
+                let source = request.login_source();
+                let login = logins.authenticate(&source, &secret, deadline).await?;
+                let validity = Validity {
+                    end: login.end(),
+                    login: Some(login.digest),
+                    ..Validity::default()
+                };
+                let identity = rules.identify_name(login.principal);
+                let caller = Caller::restricted(identity, CredentialKind::KafkaLogin, rules.mode());
+                return Ok(caller.with_validity(validity));
             }
             // Boxed, because the future would enlarge that of every request.
             let tokens = &self.tokens;
@@ -269,6 +304,10 @@ impl AccessControl {
         grant: Option<&Grant>,
         now: Timestamp,
     ) -> Result<Caller, NotIdentified> {
+        // The stream is one of the admin port.
+        if grant.is_none() && !rules.has_file() {
+            return Ok(Caller::UNRESTRICTED);
+        }
         let renewed = grant.ok_or(NotIdentified::NoCredential).and_then(|grant| {
             let renewed = rules.renew(grant, now);
             renewed.ok_or(InvalidCredential::Ended.into())
@@ -288,6 +327,22 @@ fn ticket_keys(cluster: &ClusterSettings) -> TicketKeys {
         &cluster.id,
         secrets.map(|secret| secret.reveal().as_bytes()),
     )
+}
+
+/// Returns the keys with which nodes seal Kafka logins for each other.
+fn login_keys(cluster: &ClusterSettings) -> SealingKeys {
+    let secrets = cluster.secret.iter().map(|it| it.reveal().as_bytes());
+    SealingKeys::derive("sluice kafka login 1", &cluster.id, secrets)
+}
+
+impl KafkaUsers for AccessControl {
+    fn credentials(&self, user: &KafkaUserName) -> Result<Arc<KafkaCredentials>, String> {
+        let Some(logins) = self.logins.as_ref().filter(|_| user.is_login()) else {
+            return self.kafka_users.credentials(user);
+        };
+        let credentials = logins.credentials(user);
+        credentials.ok_or_else(|| "no request has brought valid credentials here".to_owned())
+    }
 }
 
 /// Returns the caller of a request. While rules are only observed, it need not be known who that
@@ -331,6 +386,15 @@ impl AccessControl {
             Some(Mode::Observe) => AccessMode::Observe,
             Some(Mode::Enforce) => AccessMode::Enforce,
         }
+    }
+
+    /// Returns the same for one port. Kafka's ACLs say nothing about the admin port, so only an access
+    /// file controls it.
+    pub fn mode_of(&self, port: PortKind) -> AccessMode {
+        if port == PortKind::Admin && !self.rules().is_some_and(|rules| rules.has_file()) {
+            return AccessMode::Off;
+        }
+        self.mode()
     }
 
     /// Returns a short text that differs for different rules, to compare the nodes of a cluster.

@@ -1,7 +1,7 @@
 //! Defines what a request can show to authenticate its sender.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use sluice_access_rules::{InvalidMeshHeader, InvalidToken};
 use sluice_types::Timestamp;
@@ -17,6 +17,20 @@ pub trait RequestCredentials {
     fn header(&self, name: &'static str) -> Vec<&[u8]>;
     /// Returns the other end of the connection.
     fn peer_address(&self) -> Option<SocketAddr>;
+
+    /// Returns what is needed beside the secret to check a Kafka login.
+    fn login_source(&self) -> LoginSource;
+}
+
+/// Where a Kafka password or token comes from.
+#[derive(Debug, Default)]
+pub struct LoginSource {
+    /// The user of HTTP Basic. Without one, the secret is a token.
+    pub basic_user: Option<String>,
+    /// Whether nobody can have read the secret on its way from the client.
+    pub is_encrypted: bool,
+    /// The address of the client, by which failed logins are limited.
+    pub address: Option<IpAddr>,
 }
 
 /// The reason why the credential of a request is not valid. It is for the log: the sender must not
@@ -43,6 +57,16 @@ pub enum InvalidCredential {
     Signature,
     #[error("the signature is valid, but its time is more than 5 minutes from this node's clock")]
     SignatureTime,
+    #[error("kafka refuses the password or token")]
+    KafkaRefusal,
+    #[error("the name cannot be that of a kafka user")]
+    KafkaUser,
+    #[error("the password is empty or has a null character")]
+    KafkaPassword,
+    #[error("the secret is neither an API key nor a JWT with exp and access.kafka_token_claim")]
+    KafkaToken,
+    #[error("this node's sasl.mechanisms takes no password")]
+    KafkaMechanism,
     /// The credential is neither a known API key nor a valid token.
     #[error(transparent)]
     Token(#[from] InvalidToken),

@@ -8,12 +8,14 @@
 //!                     v                                 v
 //!           rights, by the rules here         rights, by the rules there
 //! ```
-//! The credential never leaves the entry node. There, `control.rs` finds out who has sent it:
+//! Only a Kafka login leaves the entry node, and it is sealed. `control.rs` finds out who has sent a
+//! credential:
 //!
 //! ```text
 //!   credential.rs       what a request can show: a key, a token, a ticket or a certificate
 //!   tokens.rs           checks a token, once: verified_tokens.rs remembers it
 //!     issuer_keys.rs    fetches the keys of an issuer, and renews them in the background
+//!   logins/             has Kafka check a password or token
 //!   webhook/            checks the signature of a webhook
 //!   remote_end.rs       says whether a sidecar on this machine has sent the request
 //! ```
@@ -32,6 +34,7 @@ mod credential;
 mod issuer_keys;
 mod kafka_users;
 mod limits;
+mod logins;
 mod metrics;
 mod rate_usage;
 mod remote_end;
@@ -43,9 +46,10 @@ mod verified_tokens;
 pub mod webhook;
 
 pub use control::{AccessControl, AccessMode, NotIdentified, StartError};
-pub use credential::{InvalidCredential, RequestCredentials};
+pub use credential::{InvalidCredential, LoginSource, RequestCredentials};
 pub use kafka_users::{KafkaUserFiles, KafkaUserStatus};
 pub use limits::{Allowed, LimitedCaller, Purpose, RateLimited, RequestLimits};
+pub use logins::{KafkaLogins, STREAM_CHECK_INTERVAL};
 pub use metrics::DecisionMetrics;
 pub use rate_usage::RateUsage;
-pub use rules_file::{QueryCheck, RulesFileError, load_rules};
+pub use rules_file::{QueryCheck, RulesFileError, add_logins, load_rules};

@@ -83,6 +83,21 @@ async fn load_changed_rules(
     Ok(None)
 }
 
+/// Makes the rules of a file accept Kafka logins, if the node does.
+///
+/// # Errors
+/// If the file cannot be combined with them.
+pub fn add_logins(path: &Path, rules: Rules, has_logins: bool) -> Result<Rules, RulesFileError> {
+    if !has_logins {
+        return Ok(rules);
+    }
+    let combined = rules.with_kafka_logins();
+    combined.map_err(|mistakes| RulesFileError::Invalid {
+        path: path.to_owned(),
+        mistakes,
+    })
+}
+
 fn unreadable(path: &Path, reason: io::Error) -> RulesFileError {
     RulesFileError::Unreadable {
         path: path.to_owned(),
@@ -123,7 +138,9 @@ pub(crate) fn watch_file(
     access: AccessControl,
     metrics: &Registry,
 ) -> Result<impl Future<Output = ()> + use<>, StartError> {
+    let has_logins = access.logins.is_some();
     let (mut known_text, rules) = load_rules(&path, check)?;
+    let rules = add_logins(&path, rules, has_logins)?;
     let metrics = RulesFileMetrics::new(metrics)?;
     metrics
         .loaded_at
@@ -138,6 +155,10 @@ pub(crate) fn watch_file(
         loop {
             ticks.tick().await;
             let loaded = load_changed_rules(&path, &known_text, check).await;
+            let loaded = loaded.and_then(|changed| match changed {
+                Some((text, rules)) => Ok(Some((text, add_logins(&path, rules, has_logins)?))),
+                None => Ok(None),
+            });
             access.set_file_rejected(loaded.is_err());
             metrics.is_rejected.set(loaded.is_err().into());
             let (changed, error) = match loaded {

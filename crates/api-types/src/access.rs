@@ -99,11 +99,12 @@ pub struct PrincipalLimits {
 choice! {
     /// How the sender of a request has shown who it is: with an API key, with a token of an OIDC issuer,
     /// with the client certificate of its connection, with a certificate that the sidecar of a service
-    /// mesh has checked, not at all, with a ticket, or with the signature of a webhook.
+    /// mesh has checked, not at all, with a ticket, with the signature of a webhook, or with its Kafka login.
     pub ApiCredentialKind(CredentialKind) as "CredentialKind" {
         ApiKey = "api_key", Token = "token", Certificate = "certificate",
         MeshHeader = "mesh_header", Anonymous = "anonymous", Ticket = "ticket",
         Signature = "signature",
+        KafkaLogin = "kafka_login",
     }
 }
 

@@ -42,6 +42,11 @@ impl Input for Lifetime {
 }
 
 async fn create_ticket(request: &RequestContext, lifetime: Lifetime) -> Result<Reply, Problem> {
+    if request.caller().has_kafka_login() {
+        // Another node would need the password, and proxies log the URL with the ticket.
+        let detail = "A ticket cannot stand in for a Kafka login: open the stream with the header Authorization.";
+        return Err(Problem::new(Code::AccessDenied, detail));
+    }
     let access = &request.state().access;
     let Some((ticket, end)) = access.create_ticket(request.caller(), lifetime.0) else {
         let detail = format!(

@@ -54,7 +54,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         None => BTreeSet::from(["*".to_owned()]),
     };
     Reply::json(&WhoamiResponse {
-        access: ApiAccessMode(state.access.mode()),
+        access: ApiAccessMode(state.access.mode_of(request.port())),
         admin: admin.map(ApiAdminRight),
         credential: caller.credential().map(ApiCredentialKind),
         deny: listed(|role| &role.deny, false),

@@ -52,6 +52,7 @@ impl LocalNode {
                 resolver,
                 services.response_budget.clone(),
                 ForwardMetrics::register(&services.metrics)?,
+                services.access.logins.clone(),
             ),
             peer_server: sluice_transport::Server::new(
                 credentials(&config.cluster),

@@ -18,19 +18,19 @@ section! {
     /// The port for clients.
     ["http"]
     pub struct HttpSettings {
-        /// Addresses beyond loopback need `access.file` or `access.open`. Port 0 selects a free port.
+        /// Addresses beyond loopback need `access.kafka_logins`, `access.file` or `access.open`. Port 0 selects a free port.
         pub bind: Vec<SocketAddr> = addresses()
             .computed(
-                "`127.0.0.1:8080`, or `0.0.0.0:8080` with `access.file` or `access.open`",
+                "`127.0.0.1:8080`, or `0.0.0.0:8080` with one of these three",
                 vec!["0.0.0.0:8080"],
             )
             .or_empty(),
         /// The names under which clients use the port, besides `localhost` and IP addresses. `*.example`
-        /// stands for all names below `example`. Refusing other names prevents DNS rebinding. With an
-        /// access file, an empty list accepts all names.
+        /// stands for all names below `example`. Refusing other names prevents DNS rebinding. With
+        /// access control, an empty list accepts all names.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
         /// Whether this port serves the console too, in which each principal sees only its own groups,
-        /// sessions and queues. It needs enforced access rules.
+        /// sessions and queues. It needs Kafka logins or enforced access rules.
         pub console: bool = boolean().default(false),
         /// How long an idle connection stays open. Keep it above the idle timeout of your load
         /// balancer.
@@ -39,7 +39,7 @@ section! {
         pub header_timeout: Duration = duration("1s"..="5min").default("10s"),
         /// Whether each request is logged.
         pub access_log: bool = boolean().default(false),
-        /// The load balancers whose `X-Forwarded-For` header is trusted.
+        /// The load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
         pub trusted_proxies: Vec<IpNet> =
             list("IP addresses or ranges of them", network).such_as("10.0.0.0/8").default_empty(),
     }
@@ -48,7 +48,7 @@ section! {
 /// Keeps the port on this machine until the operator has decided who may use it.
 pub(crate) fn parse(section: &mut SectionParser<'_>, access: &AccessSettings) -> HttpSettings {
     let mut settings = HttpSettings::read(section);
-    let serves_others = access.file.is_some() || access.open;
+    let serves_others = access.kafka_logins || access.file.is_some() || access.open;
     if settings.bind.is_empty() {
         let host = if serves_others {
             Ipv4Addr::UNSPECIFIED
@@ -62,7 +62,9 @@ pub(crate) fn parse(section: &mut SectionParser<'_>, access: &AccessSettings) ->
         section.add_error(
             "bind",
             format!(
-                "other machines can reach {address}, so decide who may use it: set access.file \
+                "other machines can reach {address}, so decide who may use it: set \
+                 access.kafka_logins = true (SLUICE_ACCESS__KAFKA_LOGINS) to let clients send their \
+                 Kafka credentials, access.file \
                  (SLUICE_ACCESS__FILE) to your access rules, or access.open = true \
                  (SLUICE_ACCESS__OPEN) to let anyone read and write all that this node can"
             ),

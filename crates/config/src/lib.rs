@@ -224,6 +224,7 @@ impl Config {
         let Parser {
             raw, mut errors, ..
         } = parser;
+        errors.extend(access::check_logins(&config));
         let known = SECTIONS.map(|definition| definition.name);
         for (name, entries) in raw.sections {
             let named = entries.into_values().next().map(|entry| entry.name);

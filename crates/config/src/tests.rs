@@ -42,13 +42,37 @@ fn other_machines_reach_the_client_port_only_after_a_choice() {
     for addresses in ["0.0.0.0:8080", "[::]:8080", "127.0.0.1:1, 192.0.2.1:8080"] {
         let bind = ("SLUICE_HTTP__BIND", addresses);
         let refused = format!("{:?}", parse("", &[KAFKA, bind]).unwrap_err());
-        for wanted in ["http.bind", "access.file", "access.open = true"] {
+        for wanted in [
+            "http.bind",
+            "access.kafka_logins = true",
+            "access.file",
+            "access.open = true",
+        ] {
             assert!(refused.contains(wanted), "{wanted} is missing: {refused}");
         }
     }
     for choice in ["[access]\nopen = true", "[access]\nfile = 'access.toml'"] {
         let config = parse(choice, &[KAFKA]).unwrap();
         assert_eq!(config.http.bind, ["0.0.0.0:8080".parse().unwrap()]);
+    }
+}
+
+#[test]
+fn kafka_logins_need_sasl_and_a_secret_that_can_encrypt() {
+    let logins = ("SLUICE_ACCESS__KAFKA_LOGINS", "true");
+    let sasl = "[kafka.properties]\n'security.protocol' = 'SASL_SSL'\n'sasl.mechanisms' = 'PLAIN'\n\
+                'sasl.username' = 'sluice'\n'sasl.password' = 'secret'\n";
+    let config = parse(sasl, &[KAFKA, logins]).unwrap();
+    assert_eq!(config.http.bind, ["0.0.0.0:8080".parse().unwrap()]);
+    let cluster = format!("{sasl}[cluster]\nbind = '127.0.0.1:7070'\n");
+    for (file, wanted) in [
+        (String::new(), "with SASL"),
+        (format!("{sasl}[access]\nopen = true"), "access.open"),
+        (format!("{cluster}secret = 'short'"), "at least 16 bytes"),
+        (cluster, "at least 16 bytes"),
+    ] {
+        let refused = format!("{:?}", parse(&file, &[KAFKA, logins]).unwrap_err());
+        assert!(refused.contains(wanted), "{wanted} is missing: {refused}");
     }
 }
 

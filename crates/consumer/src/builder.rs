@@ -332,7 +332,6 @@ impl ConsumerBuilder {
             properties: BTreeMap::new(),
             consumer_properties: properties,
             property_files: Default::default(),
-            max_kafka_accounts: 0,
             close_timeout: CLOSE_TIMEOUT,
             schema_registry: None,
             has_embedded_broker: false,

@@ -13,6 +13,7 @@ use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERER, VARY, WWW_AUT
 use actix_web::http::{Method, StatusCode, Uri};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use sluice_access::AccessMode;
 use sluice_access::Allowed;
 use sluice_access_rules::Caller;
 use sluice_calls::peer::CallPermit;
@@ -390,6 +391,11 @@ async fn admit_caller(
         // Generated clients send the parameter without a value, beside their token.
         ticket: ticket.as_deref().filter(|ticket| !ticket.is_empty()),
         certificate,
+        has_tls: match port {
+            PortKind::Client => state.config.tls.client.is_some(),
+            PortKind::Admin => state.config.tls.admin.is_some(),
+        },
+        proxies: &state.recorder.trusted_proxies,
     };
     let accepts_signature = route.access == RouteAccess::PrincipalsOrSignature;
     let find_signature = || {
@@ -404,6 +410,9 @@ async fn admit_caller(
     let identified = match signed {
         // Boxed, because the future would enlarge that of every request.
         Some(signed) => Box::pin(identify_signer(state, signed, http, started_at)).await,
+        None if port == PortKind::Admin && state.access.mode_of(port) == AccessMode::Off => {
+            Ok(Caller::UNRESTRICTED)
+        }
         None => {
             let headers = credentials.http.headers();
             let deadline = || times_before_parsing(started_at, headers).work_deadline;

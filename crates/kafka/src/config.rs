@@ -16,10 +16,6 @@ pub struct Config {
     pub property_files: BTreeMap<String, PathBuf>,
     /// librdkafka properties for consumers. They override `properties`.
     pub consumer_properties: BTreeMap<String, String>,
-    /// The maximum number of Kafka users and principals that have Kafka clients of their own at the
-    /// same time. At most half of this number can be principals. The clients of the node itself and
-    /// of sessions do not count.
-    pub max_kafka_accounts: usize,
     /// How long it may take to close a Kafka consumer. After that, its thread is abandoned.
     pub close_timeout: Duration,
     /// How to reach the schema registry. Without it, formats with schemas are not available.

@@ -61,20 +61,10 @@ pub enum Error {
     /// This node cannot log in to Kafka as the user of the request or of the session.
     #[error("the kafka user {user} cannot be used: {reason}")]
     KafkaUserUnavailable {
-        /// The name of the user in the access file.
+        /// The name of the user in the access file, or of its login.
         user: KafkaUserName,
         /// Why the node cannot log in, as the end of a sentence.
         reason: String,
-    },
-    /// The request needs its own Kafka clients, and the node has reached its limit of Kafka users
-    /// and principals with such clients.
-    #[error(
-        "this node has reached its limit of {limit} users and principals with their own kafka clients"
-    )]
-    TooManyKafkaClients {
-        /// The limit that applied. The limit for principals is lower than the limit for Kafka
-        /// users.
-        limit: usize,
     },
     /// Kafka refuses access, because of its ACLs or of the credentials of this node.
     #[error("kafka refuses access: {0}")]

@@ -85,7 +85,7 @@ impl Kafka {
     ///
     /// # Errors
     /// [`Error::AccessDenied`], [`Error::KafkaUnavailable`], [`Error::KafkaTimeout`],
-    /// [`Error::KafkaUserUnavailable`], [`Error::TooManyKafkaClients`].
+    /// [`Error::KafkaUserUnavailable`], [`Error::LimitReached`].
     pub async fn describe_topics(
         &self,
         topics: &[TopicName],

@@ -223,6 +223,8 @@ impl Monitor {
         for session in self.recent_sessions(|_| true) {
             let group = groups.entry(session.group).or_default();
             group.add(&session.reading);
+            // The node that measures may never have seen the credentials of a login.
+            group.kafka_user.take_if(|user| user.is_login());
         }
         groups
     }

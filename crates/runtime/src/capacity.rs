@@ -286,6 +286,14 @@ impl Capacity {
         self.fit(&self.state.lock(), 1, headroom)
     }
 
+    /// Like [`check`](Self::check), but measures first, unless that has just been done.
+    ///
+    /// # Errors
+    /// The limit that leaves no capacity.
+    pub fn check_now(&self, headroom: Headroom) -> Result<(), Limit> {
+        self.fit(&self.update(), 1, headroom)
+    }
+
     /// Returns how much of the scarcest resource is taken: above 1, [`check`](Self::check) fails.
     pub fn used_ratio(&self, headroom: Headroom) -> f64 {
         let needed = self.needed(&self.state.lock(), 1, headroom);

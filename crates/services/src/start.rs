@@ -25,9 +25,6 @@ use crate::{Guarded, KafkaCredentialsWatch, Services};
 /// How long closing a Kafka consumer may take before the node stops waiting.
 pub(crate) const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many Kafka users and principals can have Kafka clients of their own at the same time.
-const MAX_KAFKA_ACCOUNTS: usize = 100;
-
 /// What exists before the services start.
 pub struct ServiceParts {
     pub config: Config,
@@ -74,8 +71,15 @@ impl Services {
         let metrics = &parts.metrics;
         let registry = parts.member.registry();
         let identity = parts.member.identity();
-        let kafka = Kafka::start(parts.kafka_config(), parts.access.kafka_users(), metrics)
-            .map_err(StartError::Sessions)?;
+        let kafka = Kafka::start(
+            parts.kafka_config(),
+            Arc::new(parts.access.clone()),
+            metrics,
+        )
+        .map_err(StartError::Sessions)?;
+        if let Some(logins) = &parts.access.logins {
+            logins.connect(&kafka);
+        }
         let kafka_credentials =
             KafkaCredentialsWatch::register(kafka.clone(), parts.access.kafka_users(), metrics)?;
         let response_budget = ResponseBudget::new(config.limits.inflight_response_bytes);
@@ -147,7 +151,6 @@ impl Services {
 impl ServiceParts {
     fn kafka_config(&self) -> sluice_kafka::Config {
         sluice_kafka::Config {
-            max_kafka_accounts: MAX_KAFKA_ACCOUNTS,
             close_timeout: CONSUMER_CLOSE_TIMEOUT,
             schema_registry: self.config.schema_registry.clone(),
             has_embedded_broker: self.has_embedded_broker,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! access_file, audit_summaries   access/ reloads the access file; summarizes requests
+//! kafka_logins                   access/    removes unused passwords and tokens from memory
 //! *_certificates, *_port         node/      reloads the TLS files of a port; serves a port
 //! capacity                       node/      measures open files, threads and memory
 //! lost_responses                 node/      gives up the responses that went through a dead node

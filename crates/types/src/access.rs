@@ -43,6 +43,9 @@ pub enum CredentialKind {
     Anonymous,
     /// A ticket, which stands in for one of the others. Other nodes are told that other one.
     Ticket,
+    /// The password or token with which the sender logs in to Kafka. An older node cannot read a call
+    /// with this kind, and so never serves it as another Kafka user.
+    KafkaLogin,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,7 +37,6 @@ limits! {
     WaitingCalls = "waiting_calls", "too many calls wait for messages of this topic and group";
     NewSessions = "new_sessions", "sessions are requested through this node faster than they can be created";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";
-    KafkaClients = "kafka_clients", "the caller's role needs its own Kafka clients, and this node has as many as it can have";
     QueueStateBytes = "limits.queue_bytes", "the queue has no memory for more unfinished messages";
     SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has as many as this key and limits.memory_bytes allow";
     SessionShare = "session_share", "the principal has as many sessions as the cluster still has room for";
@@ -45,6 +44,7 @@ limits! {
     StreamsPerNode = "limits.streams_per_node", "this node has too many open streams, in all or for this principal";
     StreamTopics = "limits.stream_topics", "the streams of this node read too many other topics, in all or for this principal";
     Queues = "queues", "the cluster has as many queues as it can have, in all or for this principal";
+    Logins = "logins", "too many new Kafka logins wait behind failed ones, from this address or in all";
     Requests = "requests", "the principal has used up its requests per second";
     Produce = "produce", "the principal has used up its bytes of produce requests per second";
 }

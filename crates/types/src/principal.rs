@@ -50,6 +50,9 @@ text_id! {
 }
 
 impl PrincipalName {
+    /// What precedes the user's name in the principal of a Kafka login.
+    pub const LOGIN_PREFIX: &str = "kafka/";
+
     /// Returns the principal name of every request without a credential.
     pub fn anonymous() -> Self {
         Self("anonymous".into())

@@ -136,7 +136,7 @@ pub(super) fn log_listening(
     admin: SocketAddr,
     internal: Option<SocketAddr>,
     security: &PortSecurity,
-    access: AccessMode,
+    [access, admin_access]: [AccessMode; 2],
     settings: &AdminSettings,
 ) {
     let http_text: Vec<String> = http.iter().map(ToString::to_string).collect();
@@ -150,6 +150,13 @@ pub(super) fn log_listening(
         internal,
         "listening"
     );
+    let is_admin_open = settings.open || settings.anyone_uses_records;
+    if admin_access == AccessMode::Off && !admin.ip().is_loopback() && is_admin_open {
+        tracing::warn!(
+            remedy = "set access.file, or remove admin.open and admin.anyone_uses_records",
+            "the admin port is open: anyone who connects can end sessions and drain nodes"
+        );
+    }
     match access {
         AccessMode::Off => {}
         AccessMode::Observe => {
@@ -161,23 +168,17 @@ pub(super) fn log_listening(
             return;
         }
     }
-    if !admin.ip().is_loopback() && (settings.open || settings.anyone_uses_records) {
-        tracing::warn!(
-            remedy = "set access.file, or remove admin.open and admin.anyone_uses_records",
-            "the admin port is open: anyone who connects can end sessions and drain nodes"
-        );
-    }
     let clients = "can read and write every topic that this node can";
     if http.iter().all(|address| address.ip().is_loopback()) {
         tracing::info!(
             clients,
-            for_other_machines = "set access.file, or access.open = true",
+            for_other_machines = "set access.kafka_logins, access.file, or access.open",
             "no access control: anyone who connects is trusted"
         );
     } else {
         tracing::warn!(
             clients,
-            remedy = "set access.file, or listen only on 127.0.0.1",
+            remedy = "set access.kafka_logins or access.file, or listen only on 127.0.0.1",
             "no access control: anyone who connects is trusted"
         );
     }

@@ -160,7 +160,7 @@ impl App {
             peers.iter().map(ToString::to_string).collect()
         };
         state.join_cluster(&state.peers, contacts).await;
-        let access = state.access.mode();
+        let access = [PortKind::Client, PortKind::Admin].map(|port| state.access.mode_of(port));
         let settings = &state.config.admin;
         log_listening(&http, admin, internal, &security, access, settings);
         Ok(RunningNode {

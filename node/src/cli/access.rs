@@ -13,6 +13,7 @@ use sluice_access_rules::{ApiKey, Explanation, KeyHash, Mode, Rules, section_hea
 use sluice_api::check_ingest_query;
 use sluice_cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED};
 use sluice_cli::terminal::{print_stderr, print_stdout};
+use sluice_config::AccessSettings;
 use sluice_runtime::telemetry;
 use sluice_types::{
     AdminRight, Clock, GroupId, Principal, PrincipalName, QueueName, Right, RoleName, SystemClock,
@@ -199,8 +200,15 @@ fn check(file: &Path, rules: &Rules) -> ExitCode {
 }
 
 /// Checks the access file of a node before the node opens a port.
-pub(crate) fn check_configured_file(file: Option<&Path>) -> Result<(), ExitCode> {
-    file.map(load).transpose().map(drop)
+pub(crate) fn check_configured_file(settings: &AccessSettings) -> Result<(), ExitCode> {
+    let Some(file) = &settings.file else {
+        return Ok(());
+    };
+    let (_, rules) = load(file)?;
+    let combined = sluice_access::add_logins(file, rules, settings.kafka_logins);
+    combined
+        .map(drop)
+        .map_err(|error| report_mistake(&error.to_string()))
 }
 
 /// Returns the text and the rules of an access file, or reports why it cannot be used.

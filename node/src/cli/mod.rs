@@ -136,7 +136,7 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
             let file = serve.config;
             let config = load_config(file.as_deref(), env, &flags)?;
             config.kafka.check_files().map_err(report_config_errors)?;
-            access::check_configured_file(config.access.file.as_deref())?;
+            access::check_configured_file(&config.access)?;
             let env_copy = env.clone();
             let options = Options {
                 reload: Arc::new(move || Config::load(file.as_deref(), &env_copy, &flags).ok()),
@@ -190,7 +190,7 @@ fn dev(args: &dev::Args, env: &Env) -> Result<ExitCode, ExitCode> {
         ExitCode::from(EXIT_INTERNAL)
     })?;
     let config = load_config(None, env, &args.flags(&broker, env))?;
-    access::check_configured_file(config.access.file.as_deref())?;
+    access::check_configured_file(&config.access)?;
     run_node_and_exit(env, dev::run(args, config, broker))
 }
 

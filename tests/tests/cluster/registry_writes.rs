@@ -161,7 +161,6 @@ impl RegistryWriteFixture {
             properties: [].into(),
             consumer_properties: [].into(),
             property_files: Default::default(),
-            max_kafka_accounts: 0,
             close_timeout: Duration::from_secs(5),
             schema_registry: None,
             has_embedded_broker: false,

@@ -789,6 +789,7 @@ impl SessionActor {
                 self.count_joining();
                 self.notify_ready_waiters();
             }
+            Opened::WithoutLogin => self.member.ops.retry_user(SessionOp::Open),
             Opened::WithoutKafkaUser(error) => {
                 if self.member.fail(error.clone()) {
                     tracing::error!(parent: &self.setup.span, %error, "the session cannot be opened yet");
@@ -1030,6 +1031,14 @@ impl SessionActor {
         if self.is_running() && self.member.kafka_error().is_some() {
             let step = self.access_check.next_step(ConsumerState::of(&self.member));
             self.take_access_step(step, ctx);
+        }
+        if let Some(asking) = self.access_check.ask_for_acls(&self.setup, &self.member) {
+            self.spawn(ctx, asking, |is_denied, actor, ctx| {
+                if is_denied && actor.is_running() {
+                    let code = RDKafkaErrorCode::TopicAuthorizationFailed;
+                    actor.on_access_denied(code, "an ACL was revoked", ctx);
+                }
+            });
         }
     }
 

@@ -1,6 +1,7 @@
 //! Creates the session's Kafka consumer, and tracks whether the registry has confirmed it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sluice_kafka::Error;
 use sluice_kafka::client::{GroupMembership, KafkaConsumer, consumer_config};
@@ -13,6 +14,10 @@ use crate::session::Member;
 use crate::session::lease::SessionLease;
 use crate::session::setup::Setup;
 use crate::{ClaimStatus, EndReason, SessionRegistryError};
+
+/// How often and how long a new owner looks for the login that a waiting request is about to bring.
+const LOGIN_CHECKS: usize = 10;
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the session knows about its place in its group.
 pub(in crate::session) struct Membership {
@@ -66,6 +71,9 @@ pub(in crate::session) enum Opened {
     /// This node cannot log in as the session's Kafka user. The access file or a password may still be
     /// on its way here.
     WithoutKafkaUser(Error),
+    /// No request has brought the client's Kafka login to this node yet. The next one does, so it must
+    /// wait instead of failing.
+    WithoutLogin,
 }
 
 /// Creates the Kafka consumer. That of a subscribed session begins to join its group.
@@ -76,6 +84,9 @@ pub(in crate::session) fn start(setup: &Setup, member: &Member) -> OpFuture {
     Box::pin(async move {
         if has_no_topics {
             return Outcome::Opened(Opened::WithoutTopics);
+        }
+        if !wait_for_login(&setup).await {
+            return Outcome::Opened(Opened::WithoutLogin);
         }
         if !SessionLease::for_mode(&mode, &setup.env.registry).is_valid() {
             return Outcome::Stop(EndReason::LeaseLost);
@@ -88,6 +99,20 @@ pub(in crate::session) fn start(setup: &Setup, member: &Member) -> OpFuture {
             Err(error) => Outcome::Stop(EndReason::Failed(error)),
         }
     })
+}
+
+/// Returns `false` if the session needs a client's Kafka login, and this node does not get it soon.
+async fn wait_for_login(setup: &Setup) -> bool {
+    let Some(user) = setup.login_user() else {
+        return true;
+    };
+    for _ in 0..LOGIN_CHECKS {
+        if setup.env.kafka.accounts.login(Some(user)).is_ok() {
+            return true;
+        }
+        sleep(LOGIN_CHECK_INTERVAL).await;
+    }
+    false
 }
 
 /// Creates a Kafka consumer outside the async threads, and subscribes it if `mode` says so.

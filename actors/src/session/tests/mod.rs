@@ -193,7 +193,6 @@ impl SessionFixture {
             .into(),
             consumer_properties: [setting("session.timeout.ms", MEMBER_TIMEOUT)].into(),
             property_files: Default::default(),
-            max_kafka_accounts: 0,
             close_timeout: Duration::from_secs(5),
             schema_registry: None,
             has_embedded_broker: true,

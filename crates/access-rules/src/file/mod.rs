@@ -28,6 +28,7 @@ use sluice_types::{IssuerName, PrincipalName, RoleName};
 use toml::{Table, Value};
 
 use crate::Issuer;
+use crate::kafka_login::LOGIN_ISSUER;
 use crate::key::{contains_key, hide_keys};
 use crate::rules::{KeyEntry, Mode, Rules};
 use crate::value_rule::{Conflict, ValueRule};
@@ -238,7 +239,8 @@ fn check_name(rules: &Rules, name: &PrincipalName, entry: &PrincipalEntry, log: 
     let issuer = name.as_str().split_once('/');
     let issuer = issuer.and_then(|(issuer, _)| issuer.parse::<IssuerName>().ok());
     let is_unknown = |name: &IssuerName| {
-        rules.issuers.iter().all(|issuer| issuer.name != *name)
+        name.as_str() != LOGIN_ISSUER
+            && rules.issuers.iter().all(|issuer| issuer.name != *name)
             && !rules.has_common_names_of(name.as_str())
     };
     let has_credential = !entry.keys.is_empty() || entry.signing.is_some();

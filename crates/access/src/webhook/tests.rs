@@ -62,6 +62,10 @@ impl RequestCredentials for Headers<'_> {
     fn peer_address(&self) -> Option<SocketAddr> {
         None
     }
+
+    fn login_source(&self) -> crate::LoginSource {
+        crate::LoginSource::default()
+    }
 }
 
 struct Seconds(i64);

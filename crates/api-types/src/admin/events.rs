@@ -161,7 +161,7 @@ pub struct GroupReading {
     pub topics: BTreeSet<TopicName>,
     /// `false` if the partitions are assigned manually.
     pub subscribed: bool,
-    /// The Kafka user of the access file; `null` for the node's own.
+    /// The Kafka user of the access file or of a Kafka login; `null` for the node's own.
     #[schema(value_type = Option<String>, required)]
     pub kafka_user: Option<KafkaUserName>,
     /// When those that have ended were used; `null` if none has ended.

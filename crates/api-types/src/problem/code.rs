@@ -98,6 +98,10 @@ codes! {
             cause: "A web page of another origin sent the request.",
             action: "Add the origin to `http.cors.allowed_origins`. If the page is Sluice's own, make your proxy keep the `Host` header.",
         }
+        TlsRequired = "tls_required", 403, "TLS is required", Client, Refused {
+            cause: "The request has a Kafka password or token, and its connection is not encrypted. The node has not used it.",
+            action: "Use HTTPS, and replace the password. If TLS ends at a proxy, add that to `http.trusted_proxies`, and have it send `X-Forwarded-Proto`.",
+        }
         HostNotAllowed = "host_not_allowed", 403, "Host not allowed", Client, Refused {
             cause: "The port does not accept the host name in the URL, as a protection against DNS rebinding.",
             action: "Use `localhost` or an IP address, or add the name to `http.allowed_hosts` or `admin.allowed_hosts`.",
@@ -215,7 +219,7 @@ codes! {
             action: "Delete unused sessions, or raise the limit of the [role](../operate/roles.md#limits).",
         }
         RateLimited = "rate_limited", 429, "Too many requests", Client, No, retry_after 1 {
-            cause: "The `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/roles.md#limits).",
+            cause: "Too many Kafka logins have failed, or the `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/roles.md#limits).",
             action: "Slow down, or raise the limit of the [role](../operate/roles.md).",
         }
     }

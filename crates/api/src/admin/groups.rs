@@ -81,17 +81,17 @@ async fn list(
     let text = query.search.as_ref().map_or("", |text| &text.0);
     let mut groups = Vec::new();
     for (id, group) in scope.groups() {
-        let reading = group.reading;
+        let reading = &group.reading;
         let mut topics = reading.topics.iter();
         if id.as_str().contains(text) || topics.any(|topic| topic.as_str().contains(text)) {
             let lag = match &lags {
-                Some(lags) if group.is_complete => lags.value.get(&id),
+                Some(lags) if scope.sees_figures(&id, &group).await => lags.value.get(&id),
                 _ => None,
             };
             groups.push(ListedGroup {
                 sessions: sessions.get(&id).copied().unwrap_or(0),
                 group_id: ApiGroupId(id),
-                topics: reading.topics,
+                topics: group.reading.topics,
                 lag_records: lag.and_then(|lag| lag.records()),
                 lag_ms: lag.and_then(|lag| lag.millis()),
             });

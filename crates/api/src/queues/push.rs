@@ -64,6 +64,10 @@ impl ApiPush {
 pub(super) async fn complete(request: &RequestContext, push: &mut PushSpec) -> Result<(), Problem> {
     let state = request.state();
     let caller = request.caller();
+    if caller.has_kafka_login() {
+        let detail = "A push runs without requests, so Kafka could not check the ACLs of your login: configure it with a credential of the access file.";
+        return Err(Problem::new(Code::AccessDenied, detail));
+    }
     push.principal = caller.principal().cloned();
     let checked = check_target(&state.config.push, state.access.rules().as_deref(), push).await;
     checked.map_err(|error| invalid_field(error.field, error.message))?;

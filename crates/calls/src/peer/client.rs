@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sluice_access::KafkaLogins;
 use sluice_cluster::peers::{PeerCall, Peers};
 use sluice_cluster::sessions::Owner;
 use sluice_config::ClusterSettings;
@@ -45,6 +46,7 @@ pub struct PeerClient {
     silent_since: Arc<Mutex<HashMap<NodeId, Instant>>>,
     links: Arc<Links>,
     metrics: ForwardMetrics,
+    logins: Option<Arc<KafkaLogins>>,
 }
 
 /// The delivery acknowledgement of another node's response, with the memory of that response.
@@ -69,6 +71,7 @@ impl PeerClient {
         resolver: PeerResolver,
         response_budget: ResponseBudget,
         metrics: ForwardMetrics,
+        logins: Option<Arc<KafkaLogins>>,
     ) -> Self {
         Self {
             resolver,
@@ -78,6 +81,7 @@ impl PeerClient {
             silent_since: Arc::default(),
             links: Arc::new(Links::new(cluster.death_after)),
             metrics,
+            logins,
         }
     }
 
@@ -109,6 +113,9 @@ impl PeerClient {
         };
         let mut head = CallHead::of_client(C::NAME, owner.node.incarnation, call);
         head.max_response_bytes = Some(max_bytes);
+        if !<C::To>::IS_ADMITTED_ONCE {
+            head.sealed_login = self.seal_login(call);
+        }
         let mut body = encode_arguments(addressed)?;
         body.extend(call.attached.map(|records| records.json.clone()));
         let response = connection.call(&encode(&head), body).await;
@@ -131,6 +138,10 @@ impl PeerClient {
             }
         }
         Ok(PeerResponse::Served(result))
+    }
+
+    fn seal_login(&self, call: &Call<'_>) -> Option<String> {
+        self.logins.as_ref()?.seal(call.caller().kafka_user()?)
     }
 
     fn note_failure(&self, node: &NodeId, error: CallError) -> PeerError {

@@ -29,10 +29,13 @@ pub(crate) struct CallHead {
     /// The total time for the request, if it is less than its operation allows.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u32>,
-    /// Whom the entry node has authenticated. The credential stays there, and the receiver looks
-    /// the rights up in its own rules.
+    /// Whom the entry node has authenticated. The receiver looks the rights up in its own rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sender: Option<IdentifiedSender>,
+    /// The sender's Kafka login, encrypted with the cluster's secret. No other credential leaves the
+    /// entry node. An older node cannot ignore this, because it cannot read such a sender.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sealed_login: Option<String>,
     pub request_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
@@ -59,6 +62,7 @@ impl CallHead {
             elapsed_ms: 0,
             timeout_ms: Some(millis(deadline.saturating_duration_since(Instant::now()))),
             sender: None,
+            sealed_login: None,
             request_id: None,
             traceparent: None,
             client_address: None,

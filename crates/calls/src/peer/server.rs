@@ -202,6 +202,9 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
         } else {
             Caller::UNRESTRICTED
         };
+        if caller.has_kafka_login() {
+            self.receive_login(&caller, head)?;
+        }
         let call = IncomingCall {
             node: &self.state,
             head,
@@ -213,6 +216,20 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
             permit,
         };
         (route.serve)(&self.state, call).await
+    }
+
+    /// Takes the Kafka login that a call has brought. Without it, the call must not get the clients that
+    /// earlier calls have opened.
+    fn receive_login(&self, caller: &Caller, head: &CallHead) -> Result<(), Problem> {
+        let logins = self.state.access.logins.as_ref();
+        let sent = caller.kafka_user().zip(head.sealed_login.as_deref());
+        if let Some((logins, (user, sealed))) = logins.zip(sent)
+            && logins.receive(user, sealed)
+        {
+            return Ok(());
+        }
+        let detail = "The node that must serve this request cannot read its Kafka login: try again. If this lasts, compare cluster.secret on the nodes.";
+        Err(Problem::new(Code::KafkaUserUnavailable, detail))
     }
 }
 

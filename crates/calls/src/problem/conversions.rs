@@ -31,8 +31,7 @@ impl From<Limit> for Problem {
             | Limit::TopicReads
             | Limit::WaitingCalls
             | Limit::NewSessions
-            | Limit::QueueReceives
-            | Limit::KafkaClients => (Code::Overloaded, "try again later"),
+            | Limit::QueueReceives => (Code::Overloaded, "try again later"),
             Limit::QueueingDelay => (Code::NodeBusy, "wait for Retry-After"),
             Limit::QueueStateBytes => (
                 Code::TooManyUnacknowledged,
@@ -49,7 +48,9 @@ impl From<Limit> for Problem {
                 (Code::TooManyStreams, "close unused streams")
             }
             Limit::Queues => (Code::TooManyQueues, "delete unused queues"),
-            Limit::Requests | Limit::Produce => (Code::RateLimited, "wait for Retry-After"),
+            Limit::Logins | Limit::Requests | Limit::Produce => {
+                (Code::RateLimited, "wait for Retry-After")
+            }
         };
         let name = limit.name();
         let detail = format!("{limit} (the limit is {name}): {action}");
@@ -258,10 +259,9 @@ impl From<sluice_kafka::Error> for Problem {
             ),
             Error::KafkaUserUnavailable { user, reason } => Self::new(
                 Code::KafkaUserUnavailable,
-                format!("This node cannot log in to Kafka as the user {user} of the access file: {reason}."),
+                format!("This node cannot log in to Kafka as the user {user}: {reason}."),
             )
             .with("kafka_user", user.as_str()),
-            Error::TooManyKafkaClients { limit } => Self::from(Limit::KafkaClients).with("limit", limit),
             Error::SchemaRegistryNotConfigured => schema_registry_not_configured(),
             Error::SchemaRegistryUnavailable(reason) => Self::new(
                 Code::SchemaRegistryUnavailable,
@@ -340,7 +340,7 @@ impl From<NotIdentified> for Problem {
         let (code, detail, cause) = match error {
             NotIdentified::NoCredential => (
                 Code::Unauthorized,
-                "This node needs to know who sends a request: send an API key or a token as Authorization: Bearer KEY.",
+                "This node needs to know who sends a request: send an API key or a token as Authorization: Bearer KEY, or a Kafka user and password as HTTP Basic if it accepts Kafka logins.",
                 None,
             ),
             NotIdentified::InvalidCredential(reason) => (
@@ -348,6 +348,13 @@ impl From<NotIdentified> for Problem {
                 "The credential is not valid: it is unknown, or it has expired.",
                 Some(reason.to_string()),
             ),
+            NotIdentified::PlainConnection => (
+                Code::TlsRequired,
+                "A Kafka password or token is accepted only over TLS, from this machine, or from a proxy in http.trusted_proxies that sends X-Forwarded-Proto: https.",
+                None,
+            ),
+            NotIdentified::TooManyLogins => return Limit::Logins.into(),
+            NotIdentified::Kafka(error) => return error.into(),
             NotIdentified::IssuerUnavailable(issuer) => (
                 Code::IssuerUnavailable,
                 "The token cannot be checked now, because the keys of its issuer cannot be fetched; try again.",

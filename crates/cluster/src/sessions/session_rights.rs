@@ -102,7 +102,10 @@ impl CurrentRules {
 /// Returns whether the Kafka user of a session exists. The node's own always does.
 fn has_kafka_user(rules: Option<&Rules>, session: &Session) -> bool {
     let user = session.spec.kafka_user.as_ref();
-    user.is_none_or(|user| rules.is_some_and(|rules| rules.kafka_user(user).is_some()))
+    let (Some(user), Some(rules)) = (user, rules) else {
+        return user.is_none();
+    };
+    rules.kafka_user(user).is_some() || (user.is_login() && rules.accepts_kafka_logins())
 }
 
 /// Returns whether the rules refuse the session to its principal.

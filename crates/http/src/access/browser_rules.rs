@@ -72,7 +72,8 @@ impl PortRules {
         } = config;
         let is_admin_private = is_dev || admin.bind.ip().is_loopback();
         // A page that has rebound its name has no credential.
-        let needs_no_credential = config.access.file.is_none();
+        let has_no_file = config.access.file.is_none();
+        let needs_no_credential = has_no_file && !config.access.kafka_logins;
         let admin_entrance = if is_admin_private || admin.anyone_uses_records {
             Entrance::TrustedAdminPort
         } else if admin.open {
@@ -87,10 +88,7 @@ impl PortRules {
                 allows_local_pages: is_dev,
             },
             admin: BrowserRules {
-                host_names: host_names(
-                    &admin.allowed_hosts,
-                    is_admin_private || needs_no_credential,
-                ),
+                host_names: host_names(&admin.allowed_hosts, is_admin_private || has_no_file),
                 allowed_origins: Vec::new(),
                 allows_local_pages: false,
             },

@@ -7,8 +7,10 @@ use actix_http::{HttpMessage, Request};
 use actix_web::http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use sluice_access::{InvalidCredential, RequestCredentials};
+use sluice_access::{InvalidCredential, LoginSource, RequestCredentials};
 use sluice_types::Timestamp;
+
+use crate::request::client_address::TrustedProxies;
 
 use crate::tls::ClientCertificate;
 
@@ -20,6 +22,9 @@ pub(crate) struct HttpCredentials<'a> {
     /// It is no longer in the query, so that nothing can log or forward it.
     pub ticket: Option<&'a str>,
     pub certificate: Option<&'a ClientCertificate>,
+    /// Whether the connection has TLS.
+    pub has_tls: bool,
+    pub proxies: &'a TrustedProxies,
 }
 
 impl RequestCredentials for HttpCredentials<'_> {
@@ -43,6 +48,19 @@ impl RequestCredentials for HttpCredentials<'_> {
 
     fn peer_address(&self) -> Option<SocketAddr> {
         self.http.peer_addr()
+    }
+
+    fn login_source(&self) -> LoginSource {
+        let headers = self.http.headers();
+        let mut authorizations = headers.get_all(AUTHORIZATION);
+        let basic_user = authorizations.find_map(|value| split_authorization(value).ok()?.0);
+        let connected = self.http.peer_addr();
+        LoginSource {
+            basic_user,
+            is_encrypted: connected
+                .is_some_and(|it| self.proxies.is_encrypted(it, headers, self.has_tls)),
+            address: connected.map(|it| self.proxies.client_address(it, headers)),
+        }
     }
 }
 
@@ -78,24 +96,31 @@ pub(crate) fn challenge(headers: &HeaderMap) -> &'static str {
     }
 }
 
-/// Reads `Bearer KEY`, `Basic base64(user:KEY)`, or only `KEY`. The user of Basic has no meaning.
+/// Returns the secret in a header. For a key or a token of an issuer, the user of Basic has no meaning.
 fn parse_authorization(value: &HeaderValue) -> Result<Cow<'_, str>, InvalidCredential> {
+    split_authorization(value).map(|(_, secret)| secret)
+}
+
+/// Reads `Bearer KEY`, `Basic base64(user:KEY)`, or only `KEY`. Returns the user and the secret.
+fn split_authorization(
+    value: &HeaderValue,
+) -> Result<(Option<String>, Cow<'_, str>), InvalidCredential> {
     let text = text(value)?;
     let Some((scheme, credential)) = text.split_once(' ') else {
-        return Ok(text.into());
+        return Ok((None, text.into()));
     };
     let credential = credential.trim_start();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Ok(credential.into());
+        return Ok((None, credential.into()));
     }
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(InvalidCredential::UnknownScheme);
     }
     let decoded = STANDARD.decode(credential).ok();
     let decoded = decoded.and_then(|decoded| String::from_utf8(decoded).ok());
-    let password = decoded.as_ref().and_then(|decoded| decoded.split_once(':'));
-    let (_, password) = password.ok_or(InvalidCredential::MalformedBasic)?;
-    Ok(password.to_owned().into())
+    let parts = decoded.as_ref().and_then(|decoded| decoded.split_once(':'));
+    let (user, password) = parts.ok_or(InvalidCredential::MalformedBasic)?;
+    Ok((Some(user.to_owned()), password.to_owned().into()))
 }
 
 fn text(value: &HeaderValue) -> Result<&str, InvalidCredential> {

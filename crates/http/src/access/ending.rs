@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access::AccessControl;
+use sluice_access::{AccessControl, STREAM_CHECK_INTERVAL};
 use sluice_access_rules::{Grant, RequiredRights, Rules};
 use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
@@ -72,10 +72,18 @@ impl RequestContext {
             loop {
                 let rules = in_force.borrow_and_update().clone();
                 let checked = rules.map(|rules| access.check(&rules, &state));
-                let time_left = match checked.unwrap_or(Ok(Duration::MAX)) {
+                let mut time_left = match checked.unwrap_or(Ok(Duration::MAX)) {
                     Ok(time_left) => time_left,
                     Err(problem) => return problem,
                 };
+                let login = access.grant.as_ref().and_then(|it| it.validity.login);
+                if let Some((logins, login)) = state.access.logins.as_ref().zip(login) {
+                    // Boxed, because the future would enlarge that of every stream.
+                    if let Err(refusal) = Box::pin(logins.confirm(login)).await {
+                        return refusal.into();
+                    }
+                    time_left = time_left.min(STREAM_CHECK_INTERVAL);
+                }
                 let _ = timeout(time_left, in_force.changed()).await;
             }
         }

@@ -26,7 +26,9 @@ const COMMON_ERRORS: &[Code] = &[
 const ACCESS_ERRORS: &[Code] = &[
     Code::Unauthorized,
     Code::AccessDenied,
+    Code::TlsRequired,
     Code::IssuerUnavailable,
+    Code::KafkaUnavailable,
     Code::RateLimited,
     Code::NodeBusy,
     Code::Overloaded,

@@ -76,6 +76,33 @@ impl TrustedProxies {
         }
     }
 
+    /// Returns whether nobody can have read a request on its way from the client. A trusted proxy tells
+    /// how it was reached, and every entry must say `https`, because a client can add its own.
+    pub(crate) fn is_encrypted(
+        &self,
+        connected: SocketAddr,
+        headers: &HeaderMap,
+        has_tls: bool,
+    ) -> bool {
+        let address = connected.ip().to_canonical();
+        if !self.is_trusted(address) {
+            return has_tls || address.is_loopback();
+        }
+        let entries = |name: &'static str| {
+            let values = headers.get_all(name);
+            values.flat_map(|value| value.to_str().unwrap_or_default().split([',', ';']))
+        };
+        let standard = entries("forwarded").filter_map(|pair| {
+            let (name, value) = pair.trim().split_once('=')?;
+            name.eq_ignore_ascii_case("proto").then_some(value)
+        });
+        let mut schemes = entries("x-forwarded-proto").chain(standard).peekable();
+        if schemes.peek().is_none() {
+            return has_tls || address.is_loopback();
+        }
+        schemes.all(|it| it.trim().trim_matches('"').eq_ignore_ascii_case("https"))
+    }
+
     fn is_trusted(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&address))
     }
@@ -155,5 +182,53 @@ mod tests {
         assert_eq!(url("11.0.0.1:1", &prefix), "http://node:8080");
         let no_path = [("x-forwarded-prefix", ".example.com")];
         assert_eq!(url("10.0.0.1:1", &no_path), "http://node:8080");
+    }
+
+    #[test]
+    fn only_tls_loopback_or_a_trusted_proxy_with_tls_count_as_encrypted() {
+        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()]);
+        for (connected, has_tls, header, expected) in [
+            ("192.0.2.1:1", true, None, true),
+            ("[::ffff:127.0.0.1]:1", false, None, true),
+            ("192.0.2.1:1", false, None, false),
+            (
+                "192.0.2.1:1",
+                false,
+                Some(("x-forwarded-proto", "https")),
+                false,
+            ),
+            ("10.0.0.1:1", false, None, false),
+            (
+                "10.0.0.1:1",
+                false,
+                Some(("x-forwarded-proto", "https")),
+                true,
+            ),
+            (
+                "10.0.0.1:1",
+                false,
+                Some(("forwarded", "for=a;proto=https")),
+                true,
+            ),
+            (
+                "10.0.0.1:1",
+                false,
+                Some(("x-forwarded-proto", "https, http")),
+                false,
+            ),
+            (
+                "10.0.0.1:1",
+                true,
+                Some(("x-forwarded-proto", "http")),
+                false,
+            ),
+        ] {
+            let mut headers = HeaderMap::new();
+            if let Some((name, value)) = header {
+                headers.insert(name.parse().unwrap(), value.parse().unwrap());
+            }
+            let is_encrypted = proxies.is_encrypted(connected.parse().unwrap(), &headers, has_tls);
+            assert_eq!(is_encrypted, expected, "{connected} {has_tls} {header:?}");
+        }
     }
 }

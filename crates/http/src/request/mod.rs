@@ -8,7 +8,7 @@
 //! record.rs           records it when it has ended, with its sender (client_address.rs)
 //! ```
 
-mod client_address;
+pub(crate) mod client_address;
 pub mod context;
 pub(crate) mod query;
 pub mod record;

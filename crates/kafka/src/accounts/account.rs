@@ -70,9 +70,4 @@ impl KafkaAccount {
     pub(super) fn idle_time(&self) -> Duration {
         self.last_used.lock().elapsed()
     }
-
-    /// Returns whether the Kafka account belongs to a single principal.
-    pub(super) fn has_principal(&self) -> bool {
-        self.identity.principal.is_some()
-    }
 }

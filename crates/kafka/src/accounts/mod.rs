@@ -6,7 +6,7 @@
 //!   a request as `billing` --> KafkaAccounts::get --> KafkaAccount: cluster, producers
 //!                                    |
 //!                                    |  opened by the first request
-//!                                    |  closed after some minutes without a request
+//!                                    |  closed after some minutes without a request, or for room
 //!                                    '  changed credentials: its clients are replaced
 //! ```
 //! Sessions do not keep an account: each has its own Kafka consumer.
@@ -15,42 +15,49 @@ mod account;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_runtime::{BlockingPool, Headroom};
+use sluice_runtime::{Admission, BlockingPool, Capacity, Deadline, Headroom};
 use sluice_types::{KafkaIdentity, KafkaUserName};
 use tokio::time::sleep;
 
 use crate::client::{
     AccountLogin, CircuitBreaker, Closer, KafkaCluster, KafkaLogin, KafkaUsers, NodeCredentials,
-    admit_client,
 };
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
 
 /// How long the clients of an account are kept without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// How long a client must be unused before it is closed for those of another account. Until then,
-/// all records in their queues are written or have failed.
-const MIN_IDLE_TIME: Duration = Duration::from_secs(60);
+/// The same while the node has no capacity for new work, such as sessions.
+const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new client waits for the room that closed accounts leave.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long closing an account takes to show in the node's measurements.
+const CLOSE_TIME: Duration = Duration::from_millis(100);
 /// How long a broker may take to accept new credentials.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The Kafka accounts of a node: its own, and those of Kafka users and principals in the
-/// access rules.
+type OpenAccounts = Mutex<HashMap<KafkaIdentity, Arc<KafkaAccount>>>;
+
+/// The Kafka accounts of a node: its own, and those of Kafka users and principals. Only the node's
+/// [`Capacity`] limits their number.
 pub struct KafkaAccounts {
     config: Config,
     own: Arc<KafkaAccount>,
     users: Arc<dyn KafkaUsers>,
-    /// At most `Config::max_kafka_accounts`.
-    open: Arc<Mutex<Vec<Arc<KafkaAccount>>>>,
+    open: Arc<OpenAccounts>,
     /// Held while an account is opened, or its clients are replaced.
     opening_lock: tokio::sync::Mutex<()>,
     breaker: Arc<CircuitBreaker>,
     closer: Closer,
     blocking: BlockingPool,
+    /// The share of `blocking` on which the logins of users are checked.
+    login_checks: BlockingPool,
 }
 
 impl KafkaAccounts {
@@ -80,6 +87,7 @@ impl KafkaAccounts {
             opening_lock: tokio::sync::Mutex::default(),
             breaker,
             closer,
+            login_checks: blocking.new_share(),
             blocking,
         })
     }
@@ -137,6 +145,28 @@ impl KafkaAccounts {
         checking.await?
     }
 
+    /// Returns whether Kafka accepts the password or token that a user has sent. No other client is
+    /// affected.
+    ///
+    /// # Errors
+    /// [`Error::KafkaUnavailable`], [`Error::LimitReached`]. [`Error::KafkaUserUnavailable`] if the
+    /// node's settings have no use for credentials of this kind.
+    pub async fn accepts(&self, user: KafkaLogin) -> Result<bool, Error> {
+        self.breaker.check()?;
+        let login = AccountLogin {
+            user: Some(user),
+            ..self.own.login()
+        };
+        self.make_room(Headroom::NEEDED).await;
+        let _admission = wait_to_admit(Headroom::NEEDED).await?;
+        let config = self.config.clone();
+        let closer = self.closer.clone();
+        let checking = self.login_checks.run(move || {
+            KafkaCluster::accepts_login(&config, &login, closer, Deadline::after(LOGIN_TIMEOUT))
+        });
+        checking.await?
+    }
+
     /// Gives all new clients these credentials of the node, and replaces those of its own account.
     /// Other accounts follow at [`renew_clients`](Self::renew_clients).
     ///
@@ -153,7 +183,7 @@ impl KafkaAccounts {
     /// Replaces the clients of all accounts whose credentials have changed. A request would do that
     /// too, but accepted records may need the new password before one comes.
     pub async fn renew_clients(&self) {
-        let accounts = self.open.lock().clone();
+        let accounts = Vec::from_iter(self.open.lock().values().cloned());
         for account in accounts {
             // The account's next request gets this error.
             let _ = self.renew_clients_of(&account).await;
@@ -188,7 +218,7 @@ impl KafkaAccounts {
         breaker: Arc<CircuitBreaker>,
         headroom: Headroom,
     ) -> Result<KafkaCluster, Error> {
-        let _admission = admit_client(headroom)?;
+        let _admission = wait_to_admit(headroom).await?;
         let config = self.config.clone();
         let closer = self.closer.clone();
         let create = move || KafkaCluster::new(&config, &login, breaker, closer);
@@ -198,7 +228,7 @@ impl KafkaAccounts {
     /// Returns the Kafka account for this identity, and opens it if necessary.
     ///
     /// # Errors
-    /// [`Error::KafkaUserUnavailable`], [`Error::TooManyKafkaClients`].
+    /// [`Error::KafkaUserUnavailable`], [`Error::LimitReached`].
     pub async fn get(&self, identity: &KafkaIdentity) -> Result<Arc<KafkaAccount>, Error> {
         if *identity == KafkaIdentity::NODE {
             return Ok(Arc::clone(&self.own));
@@ -218,7 +248,8 @@ impl KafkaAccounts {
         if let Some(account) = self.find(identity) {
             return Ok(account);
         }
-        self.free_capacity(identity)?;
+        // The room for new work includes that for the account's producers.
+        self.make_room(Headroom::NEW).await;
         // Tokens can name any number of principals, which must leave capacity for Kafka users.
         let headroom = Headroom {
             is_new: identity.principal.is_some(),
@@ -227,72 +258,89 @@ impl KafkaAccounts {
         let breaker = Arc::clone(&self.breaker);
         let cluster = self.create_cluster(login, breaker, headroom).await?;
         let account = Arc::new(KafkaAccount::new(identity.clone(), cluster, &self.blocking));
-        self.open.lock().push(Arc::clone(&account));
+        self.open
+            .lock()
+            .insert(identity.clone(), Arc::clone(&account));
         self.close_when_idle(&account);
         Ok(account)
     }
 
     /// Returns all Kafka accounts that are open, also the node's own.
     pub fn all(&self) -> Vec<Arc<KafkaAccount>> {
-        let mut all = self.open.lock().clone();
+        let mut all = Vec::from_iter(self.open.lock().values().cloned());
         all.push(Arc::clone(&self.own));
         all
     }
 
     fn find(&self, identity: &KafkaIdentity) -> Option<Arc<KafkaAccount>> {
         let open = self.open.lock();
-        let account = open.iter().find(|account| account.identity == *identity)?;
+        let account = open.get(identity)?;
         // The lock prevents that the account is closed at this moment.
         account.note_use();
         Some(Arc::clone(account))
     }
 
-    /// Closes the account that has been idle for the longest time, if there is no capacity for a
-    /// further one.
-    ///
-    /// Principals can have only half of the places. Tokens can name any number of principals, and
-    /// the Kafka users in the access file must still have capacity.
-    fn free_capacity(&self, identity: &KafkaIdentity) -> Result<(), Error> {
-        let max_accounts = self.config.max_kafka_accounts;
-        let max_principals = max_accounts / 2;
-        let mut open = self.open.lock();
-        let principals = open.iter().filter(|account| account.has_principal());
-        let replaces_principal =
-            identity.principal.is_some() && principals.count() >= max_principals;
-        if open.len() < max_accounts && !replaces_principal {
-            return Ok(());
-        }
-        let replaceable = open
-            .iter()
-            .enumerate()
-            .filter(|(_, account)| !replaces_principal || account.has_principal());
-        let idle_times = replaceable.map(|(index, account)| (index, account.idle_time()));
-        match idle_times.max_by_key(|(_, idle_time)| *idle_time) {
-            Some((index, idle_time)) if idle_time >= MIN_IDLE_TIME => {
-                open.swap_remove(index);
-                Ok(())
+    /// Closes the least recently used accounts until a new client has this headroom. Gives up after
+    /// [`ROOM_TIMEOUT`], or if no account is left that could be closed.
+    async fn make_room(&self, headroom: Headroom) {
+        let deadline = Deadline::after(ROOM_TIMEOUT);
+        let capacity = Capacity::of_process();
+        while capacity.check_now(headroom).is_err() && !deadline.remaining().is_zero() {
+            let is_closing = self.closer.backlog() > 0;
+            if !self.close_least_recently_used() && !is_closing {
+                return;
             }
-            _ => Err(Error::TooManyKafkaClients {
-                limit: if replaces_principal {
-                    max_principals
-                } else {
-                    max_accounts
-                },
-            }),
+            sleep(CLOSE_TIME).await;
         }
+    }
+
+    /// Returns `false` if all accounts are in use.
+    fn close_least_recently_used(&self) -> bool {
+        let mut open = self.open.lock();
+        let unused = open.values().filter(|account| is_unused(account));
+        let oldest = unused.max_by_key(|account| account.idle_time());
+        let identity = oldest.map(|account| account.identity.clone());
+        identity.is_some_and(|identity| open.remove(&identity).is_some())
     }
 
     fn close_when_idle(&self, account: &Arc<KafkaAccount>) {
         let open = Arc::downgrade(&self.open);
-        let account = Arc::downgrade(account);
+        let identity = account.identity.clone();
+        let watched = Arc::downgrade(account);
         tokio::spawn(async move {
-            while let Some(idle_time) = account.upgrade().map(|account| account.idle_time()) {
-                let remaining = IDLE_TIMEOUT.saturating_sub(idle_time);
-                sleep(remaining.max(Duration::from_secs(1))).await;
+            loop {
+                sleep(IDLE_CHECK_INTERVAL).await;
                 let Some(open) = open.upgrade() else { return };
-                open.lock()
-                    .retain(|account| account.idle_time() < IDLE_TIMEOUT);
+                let mut open = open.lock();
+                let current = open.get(&identity);
+                let Some(account) = current.filter(|it| Arc::as_ptr(it) == watched.as_ptr()) else {
+                    return;
+                };
+                if is_expired(account) {
+                    open.remove(&identity);
+                    return;
+                }
             }
         });
     }
+}
+
+/// Admits a client. Many users can come at once, and each reserves the most that it can need until
+/// it is measured.
+async fn wait_to_admit(headroom: Headroom) -> Result<Admission, Error> {
+    let deadline = Deadline::after(ROOM_TIMEOUT);
+    let admitting = Capacity::of_process().wait_to_admit(move || headroom, deadline);
+    admitting.await.map_err(Error::LimitReached)
+}
+
+/// Returns whether closing an open account would disturb no request, and free its clients.
+fn is_unused(account: &Arc<KafkaAccount>) -> bool {
+    Arc::strong_count(account) == 1 && !account.producers.has_open_requests()
+}
+
+fn is_expired(account: &Arc<KafkaAccount>) -> bool {
+    let idle_time = account.idle_time();
+    let is_full = || Capacity::of_process().check(Headroom::NEW).is_err();
+    idle_time >= IDLE_TIMEOUT
+        || (idle_time >= IDLE_TIMEOUT_WHEN_FULL && is_unused(account) && is_full())
 }

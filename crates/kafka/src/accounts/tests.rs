@@ -17,7 +17,7 @@ impl KafkaUsers for OnePassword {
     }
 }
 
-fn accounts(max_kafka_accounts: usize) -> (KafkaAccounts, Arc<OnePassword>) {
+fn accounts() -> (KafkaAccounts, Arc<OnePassword>) {
     let sasl = [
         ("security.protocol", "sasl_plaintext"),
         ("sasl.mechanisms", "PLAIN"),
@@ -31,7 +31,7 @@ fn accounts(max_kafka_accounts: usize) -> (KafkaAccounts, Arc<OnePassword>) {
         properties: sasl.into(),
         consumer_properties: BTreeMap::new(),
         property_files: Default::default(),
-        max_kafka_accounts,
+
         close_timeout: Duration::from_secs(5),
         schema_registry: None,
         has_embedded_broker: false,
@@ -48,14 +48,6 @@ fn shared(user: &str) -> KafkaIdentity {
     KafkaIdentity::shared(user.parse().ok())
 }
 
-/// Returns the identity of a principal with Kafka clients of its own.
-fn principal(name: &str) -> KafkaIdentity {
-    KafkaIdentity {
-        user: None,
-        principal: name.parse().ok(),
-    }
-}
-
 /// Returns the `client.id` of each account, except the node's own.
 fn client_ids(accounts: &KafkaAccounts) -> Vec<String> {
     let open = accounts.all();
@@ -67,48 +59,23 @@ fn client_ids(accounts: &KafkaAccounts) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_number_of_accounts_is_limited_and_idle_ones_are_closed_for_others() {
-    let (accounts, _) = accounts(2);
-    let first = accounts.get(&shared("a")).await.unwrap();
-    accounts.get(&shared("b")).await.unwrap();
-    let again = accounts.get(&shared("a")).await.unwrap();
-    assert!(Arc::ptr_eq(&first, &again));
-    let refused = accounts.get(&shared("c")).await.err();
-    assert_eq!(refused, Some(Error::TooManyKafkaClients { limit: 2 }));
-    tokio::time::pause();
-    tokio::time::advance(MIN_IDLE_TIME).await;
-    accounts.get(&shared("a")).await.unwrap();
-    tokio::time::resume();
-    accounts.get(&shared("c")).await.unwrap();
-    assert_eq!(client_ids(&accounts), ["a", "c"]);
-}
-
-#[tokio::test]
-async fn principals_leave_capacity_for_kafka_users() {
-    let (accounts, _) = accounts(4);
-    for name in ["p", "q"] {
-        accounts.get(&principal(name)).await.unwrap();
-    }
-    let refused = accounts.get(&principal("r")).await.err();
-    assert_eq!(refused, Some(Error::TooManyKafkaClients { limit: 2 }));
-    for user in ["a", "b"] {
+async fn the_least_recently_used_account_is_closed_first_and_none_that_is_in_use() {
+    let (accounts, _) = accounts();
+    let in_use = accounts.get(&shared("a")).await.unwrap();
+    for user in ["b", "c", "b"] {
         accounts.get(&shared(user)).await.unwrap();
     }
-    // The Kafka users have been idle for longer than the principals.
-    tokio::time::pause();
-    tokio::time::advance(MIN_IDLE_TIME).await;
-    for name in ["p", "q"] {
-        accounts.get(&principal(name)).await.unwrap();
-        tokio::time::advance(MIN_IDLE_TIME).await;
-    }
-    tokio::time::resume();
-    accounts.get(&principal("r")).await.unwrap();
-    assert_eq!(client_ids(&accounts), ["a", "b", "q", "r"]);
+    assert!(accounts.close_least_recently_used());
+    assert_eq!(client_ids(&accounts), ["a", "b"]);
+    assert!(accounts.close_least_recently_used());
+    assert!(!accounts.close_least_recently_used());
+    let again = accounts.get(&shared("a")).await.unwrap();
+    assert!(Arc::ptr_eq(&in_use, &again));
 }
 
 #[tokio::test]
 async fn a_principal_can_have_clients_that_it_shares_with_nobody() {
-    let (accounts, _) = accounts(4);
+    let (accounts, _) = accounts();
     accounts.get(&shared("a")).await.unwrap();
     for (user, username) in [(None, "sluice"), ("a".parse().ok(), "a")] {
         let principal = "billing".parse().ok();
@@ -123,7 +90,7 @@ async fn a_principal_can_have_clients_that_it_shares_with_nobody() {
 
 #[tokio::test]
 async fn other_credentials_replace_the_clients_of_an_account() {
-    let (accounts, users) = accounts(1);
+    let (accounts, users) = accounts();
     let first = accounts.get(&shared("a")).await.unwrap().cluster();
     *users.0.lock() = "second".to_owned();
     let second = accounts.get(&shared("a")).await.unwrap().cluster();
@@ -134,7 +101,7 @@ async fn other_credentials_replace_the_clients_of_an_account() {
 
 #[tokio::test]
 async fn an_idle_account_is_closed() {
-    let (accounts, _) = accounts(1);
+    let (accounts, _) = accounts();
     accounts.get(&shared("a")).await.unwrap();
     tokio::time::pause();
     tokio::time::sleep(IDLE_TIMEOUT + Duration::from_secs(2)).await;

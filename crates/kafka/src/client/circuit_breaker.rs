@@ -137,7 +137,6 @@ mod tests {
             properties: BTreeMap::new(),
             consumer_properties: BTreeMap::new(),
             property_files: Default::default(),
-            max_kafka_accounts: 0,
             close_timeout: Duration::ZERO,
             schema_registry: None,
             has_embedded_broker: false,

@@ -36,6 +36,12 @@ const CHECKED_TOPIC: &str = "__consumer_offsets";
 /// A check can take a thread for each.
 const MAX_CHECKED_BROKERS: usize = 8;
 
+const FIRST_LOGIN_WAIT: Duration = Duration::from_millis(100);
+
+/// How librdkafka's own errors begin. It also reports a connection that breaks during a login as a
+/// failed authentication.
+const LOCAL_ERROR: &str = "Local: ";
+
 /// A client that asks Kafka for topics and offsets, without a consumer group, for all requests of
 /// one account. Its methods block. When it is dropped, the closer's threads close it.
 pub struct KafkaCluster {
@@ -157,6 +163,47 @@ impl KafkaCluster {
         let breaker = Arc::clone(&self.breaker);
         let client = Self::create(settings, self.login.clone(), breaker, self.closer.clone())?;
         Ok(Arc::clone(slot.insert(Arc::new(client))))
+    }
+
+    /// Returns whether a broker accepts a user's login, on a connection that nothing else uses. Kafka
+    /// checks credentials only when a connection is opened.
+    ///
+    /// # Errors
+    /// If no broker has decided before the deadline.
+    pub(crate) fn accepts_login(
+        config: &Config,
+        login: &AccountLogin,
+        closer: Closer,
+        deadline: Deadline,
+    ) -> Result<bool, Error> {
+        let mut settings = base_config(config);
+        login.apply(&mut settings)?;
+        settings.set("client.id", "sluice-login");
+        // A wrong password must not be sent again and again: a directory may lock the user out.
+        settings.set("reconnect.backoff.ms", "60000");
+        settings.set("reconnect.backoff.max.ms", "60000");
+        settings.set("metadata.recovery.strategy", "none");
+        let breaker = Arc::new(CircuitBreaker::new()?);
+        let cluster = Self::create(settings, login.clone(), breaker, closer)?;
+        // A refusal does not end the request, so the first attempts are short.
+        let mut wait = FIRST_LOGIN_WAIT;
+        while !deadline.remaining().is_zero() {
+            let timeout = wait.min(try_timeout(deadline));
+            if cluster
+                .client
+                .fetch_metadata(Some(CHECKED_TOPIC), timeout)
+                .is_ok()
+            {
+                return Ok(true);
+            }
+            cluster.run_callbacks();
+            let refusal = cluster.client.context().auth_error.lock().clone();
+            if refusal.is_some_and(|reason| !reason.contains(LOCAL_ERROR)) {
+                return Ok(false);
+            }
+            wait += wait / 2;
+        }
+        Err(no_response_error())
     }
 
     /// Creates another client of this account, which shares no connection and no circuit breaker.

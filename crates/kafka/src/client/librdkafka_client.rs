@@ -11,7 +11,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{Producer, ProducerContext, ThreadedProducer};
 use sluice_runtime::{Admission, Capacity, Headroom};
 
-use super::oauth::{OauthToken, TokenFeed, TokenSource};
+use super::oauth::{OauthToken, TokenFeed, TokenSource, take_user_token};
 use super::open_clients::{self, Registration};
 use super::{ffi, forward_log, known_brokers};
 use crate::Error;
@@ -73,12 +73,19 @@ impl<T> LibrdkafkaClient<T> {
         if let Some(servers) = config.get("bootstrap.servers").map(known_brokers::extend) {
             config.set("bootstrap.servers", servers);
         }
-        let source = TokenSource::take_from(&mut config)?;
+        let user_token = take_user_token(&mut config);
+        let source = match user_token {
+            Some(_) => None,
+            None => TokenSource::take_from(&mut config)?,
+        };
         let context = context(RefusedLogins(source.clone()));
         let mut client: T = config
             .create_with_context(context)
             .map_err(|error| Error::Internal(format!("kafka settings: {error}")))?;
         prepare(&mut client);
+        if let Some(token) = &user_token {
+            set_token(client.base(), token);
+        }
         let client = Arc::new(client);
         let tokens = source.map(|source| {
             let receiver = Arc::downgrade(&client);
@@ -119,7 +126,7 @@ pub(crate) fn admit_client(headroom: Headroom) -> Result<Admission, Error> {
     admitted.map_err(Error::LimitReached)
 }
 
-fn set_token<C: ClientContext>(client: &Client<C>, token: &OauthToken) {
+pub(super) fn set_token<C: ClientContext>(client: &Client<C>, token: &OauthToken) {
     if let Err(reason) = ffi::set_oauth_token(client, token) {
         tracing::warn!(reason, "a kafka client does not accept its token");
     }

@@ -5,16 +5,20 @@ use std::sync::Arc;
 
 use rdkafka::client::Client;
 use rdkafka::{ClientConfig, ClientContext};
-use sluice_types::KafkaUserName;
+use sluice_types::{KafkaUserName, Timestamp};
 
 use super::NodeCredentials;
+use super::librdkafka_client::set_token;
+use super::oauth::{set_user_token, take_user_token};
 use crate::Error;
 
-/// The password or the certificate of a Kafka user. `Debug` hides them.
+/// The password, token or certificate of a Kafka user. `Debug` hides them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KafkaCredentials {
     /// For SASL with the mechanism `PLAIN` or `SCRAM`.
     Password { username: String, password: String },
+    /// For SASL with the mechanism `OAUTHBEARER`.
+    Token { token: String, end: Timestamp },
     /// For mutual TLS. Both texts are PEM.
     Certificate {
         /// The certificate, and those of its issuers.
@@ -27,6 +31,7 @@ impl fmt::Debug for KafkaCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Password { .. } => "(secret password)",
+            Self::Token { .. } => "(secret token)",
             Self::Certificate { .. } => "(secret key)",
         })
     }
@@ -84,11 +89,22 @@ pub struct AccountLogin {
 }
 
 impl AccountLogin {
-    /// Returns whether the logins differ at most in their passwords.
+    /// Returns whether the logins differ at most in what a running client can change: the password or
+    /// the token.
     pub fn has_same_certificates(&self, other: &Self) -> bool {
         let is_same_node = Arc::ptr_eq(&self.node, &other.node);
         (is_same_node || self.node.has_same_tls_files(&other.node))
             && self.user_certificate() == other.user_certificate()
+            && self
+                .uses_token()
+                .zip(other.uses_token())
+                .is_none_or(|(own, other)| own == other)
+    }
+
+    /// `None` for the node's own user.
+    fn uses_token(&self) -> Option<bool> {
+        let credentials = &*self.user.as_ref()?.credentials;
+        Some(matches!(credentials, KafkaCredentials::Token { .. }))
     }
 
     fn user_certificate(&self) -> Option<&KafkaCredentials> {
@@ -112,7 +128,7 @@ impl AccountLogin {
         Ok(())
     }
 
-    /// Makes a running client use the password of this login, if it has one, for the connections that
+    /// Makes a running client use the password or token of this login, if it has one, for the connections that
     /// it opens later. `settings` are the client's, without a login.
     pub(crate) fn set_password(
         &self,
@@ -121,6 +137,9 @@ impl AccountLogin {
     ) {
         if self.apply(&mut settings).is_err() {
             return;
+        }
+        if let Some(token) = take_user_token(&mut settings) {
+            return set_token(client, &token);
         }
         let username = settings.get("sasl.username");
         let Some((username, password)) = username.zip(settings.get("sasl.password")) else {
@@ -154,6 +173,14 @@ impl KafkaLogin {
                 client
                     .set("sasl.username", username)
                     .set("sasl.password", password);
+            }
+            KafkaCredentials::Token { token, end } => {
+                if !protocol.starts_with("sasl_") {
+                    return Err(
+                        self.refuse("it has a token, but this node's security.protocol uses none")
+                    );
+                }
+                set_user_token(client, token, *end);
             }
             KafkaCredentials::Certificate { certificate, key } => {
                 if protocol != "ssl" {

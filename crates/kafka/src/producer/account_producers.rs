@@ -74,6 +74,12 @@ impl AccountProducers {
         codecs.flat_map(|codec| [&codec.configured, &codec.short])
     }
 
+    /// Returns whether Kafka has not acknowledged all records of the account yet.
+    pub(crate) fn has_open_requests(&self) -> bool {
+        let mut codecs = self.by_codec.iter();
+        codecs.any(|codec| codec.open_requests.load(Ordering::Relaxed) > 0)
+    }
+
     /// Makes later requests create producers with the account's new login. The present ones still
     /// send their records.
     pub(crate) fn retire_all(&self, new_login: &AccountLogin) {

@@ -120,7 +120,7 @@ impl Producers {
     /// [`Error::TopicNotFound`]; [`Error::LimitReached`]; [`Error::RequestTooLarge`];
     /// [`Error::AccessDenied`]; [`Error::FeatureMissing`];
     /// [`Error::KafkaUnavailable`] and [`Error::KafkaTimeout`] if it is not known whether the topic
-    /// exists; [`Error::KafkaUserUnavailable`], [`Error::TooManyKafkaClients`]. With schemas also
+    /// exists; [`Error::KafkaUserUnavailable`], [`Error::LimitReached`]. With schemas also
     /// [`Error::SchemaRegistryNotConfigured`] and [`Error::SchemaRegistryUnavailable`].
     pub async fn enqueue(
         &self,

@@ -46,7 +46,6 @@ fn producers_with(
         properties: kafka_properties,
         consumer_properties: BTreeMap::new(),
         property_files: Default::default(),
-        max_kafka_accounts: 0,
         close_timeout: Duration::ZERO,
         schema_registry: None,
         has_embedded_broker: true,

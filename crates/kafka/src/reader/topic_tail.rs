@@ -171,7 +171,7 @@ impl TopicTail {
     /// # Errors
     /// [`Error::TopicNotFound`], [`Error::LimitReached`], [`Error::AccessDenied`],
     /// [`Error::KafkaUnavailable`], [`Error::KafkaTimeout`], [`Error::KafkaUserUnavailable`],
-    /// [`Error::PartitionUnavailable`], [`Error::TooManyKafkaClients`]. With schemas also
+    /// [`Error::PartitionUnavailable`], [`Error::LimitReached`]. With schemas also
     /// [`Error::SchemaRegistryNotConfigured`] and [`Error::SchemaRegistryUnavailable`].
     pub async fn read_newest(
         &self,

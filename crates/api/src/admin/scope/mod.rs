@@ -26,7 +26,8 @@ use std::time::Duration;
 use sluice_access_rules::Caller;
 use sluice_cluster::queues::QueueAccess;
 use sluice_cluster::sessions::Error;
-use sluice_kafka::admin::MemberDescription;
+use sluice_kafka::AclOperation;
+use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
 use sluice_runtime::Deadline;
@@ -296,8 +297,32 @@ impl Scope {
         reading.topics.retain(|topic| self.sees_topic(topic));
         if let Some(team) = &self.team {
             reading.kafka_user = team.kafka_user().cloned();
+        } else {
+            // An operator must not act as a user who has logged in.
+            reading.kafka_user.take_if(|user| user.is_login());
         }
         reading
+    }
+
+    /// Returns whether the caller may see what the node has measured of a group. For a Kafka login, the
+    /// node measures as its own user, and anybody can name a group in a session, so Kafka is asked.
+    pub(crate) async fn sees_figures(&self, id: &GroupId, group: &VisibleGroup) -> bool {
+        let team = self.team.as_ref().filter(|team| team.has_kafka_login());
+        let Some(team) = team.filter(|_| group.is_complete) else {
+            return group.is_complete;
+        };
+        let admin = Admin {
+            kafka: &self.state.kafka,
+            identity: team.kafka_identity(),
+            deadline: Deadline::after(ACL_TIMEOUT),
+        };
+        if admin.may_describe_group(id.as_str()).await != Ok(true) {
+            return false;
+        }
+        let acls = admin
+            .topic_acls(&Vec::from_iter(&group.reading.topics))
+            .await;
+        acls.is_ok_and(|all| all.iter().all(|it| it.allows(AclOperation::Describe)))
     }
 
     /// Returns a member of a group with the partitions that the caller sees. Returns `None` if it is a
@@ -359,7 +384,10 @@ impl Scope {
         Ok(match backlog {
             _ if !self.is_team() => true,
             Backlog::AllGroups => false,
-            Backlog::Group(id) => self.group(id).is_some_and(|group| group.is_complete),
+            Backlog::Group(id) => match self.group(id) {
+                Some(group) => self.sees_figures(id, &group).await,
+                None => false,
+            },
             Backlog::Queue(name) => self.sees_queue(name).await?,
         })
     }
@@ -377,6 +405,8 @@ impl Scope {
             };
             allows(QueueAccess::Work) || allows(QueueAccess::Manage)
         });
+        // Every Kafka login has these rights.
+        let sees_all = sees_all && !team.has_kafka_login();
         workers.retain(|worker| sees_all || self.is_principal(worker.id.principal.as_ref()));
     }
 
@@ -397,7 +427,10 @@ impl Scope {
                 (None, Some(group), Some(session)) => {
                     groups.contains_key(group) && self.sees_session_id(session)
                 }
-                (None, Some(group), None) => groups.get(group).is_some_and(|it| it.is_complete),
+                (None, Some(id), None) => match groups.get(id) {
+                    Some(group) => self.sees_figures(id, group).await,
+                    None => false,
+                },
                 (None, None, _) => false,
             };
             if is_visible {

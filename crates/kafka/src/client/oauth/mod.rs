@@ -18,8 +18,10 @@ mod aws_msk;
 mod request;
 mod settings;
 mod source;
+mod user_token;
 
 pub(super) use request::OauthToken;
 pub(super) use settings::is_own_property;
 pub use settings::{InvalidProperty, check_login};
 pub(super) use source::{TokenFeed, TokenSource};
+pub(super) use user_token::{set_user_token, take_user_token};

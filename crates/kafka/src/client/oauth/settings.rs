@@ -190,6 +190,16 @@ impl TokenSettings {
     }
 }
 
+/// Takes all token settings out of the properties of a client that has its token. Returns the
+/// extensions, which the broker needs with every token.
+pub(super) fn take_extensions(client: &mut ClientConfig) -> Vec<(String, String)> {
+    let extensions = client.get(EXTENSIONS).and_then(read_extensions);
+    for name in OWN_PROPERTIES {
+        client.remove(name);
+    }
+    extensions.unwrap_or_default()
+}
+
 /// Returns the names and values, or `None` if RFC 7628 does not allow them (section 3.1).
 fn read_extensions(text: &str) -> Option<Vec<(String, String)>> {
     let entries = text.split(',').filter(|entry| !entry.trim().is_empty());

@@ -220,6 +220,11 @@ impl ProducerPool {
         }
     }
 
+    /// Returns whether a slot that no transaction uses has a producer.
+    pub(super) fn has_producers(&self) -> bool {
+        self.idle.lock().iter().any(|slot| slot.producer.is_some())
+    }
+
     /// *Blocking.* Creates a producer with these settings.
     fn open(
         &self,

@@ -229,6 +229,8 @@ impl Transactions {
     /// Those of a transaction. Kafka then aborts it after its timeout.
     pub async fn fence(&self, used: UsedId, deadline: Deadline) -> Result<(), Error> {
         let UsedId { user, id } = used;
+        // This node may never have seen the credentials of a login.
+        let user = user.filter(|user| !user.is_login());
         let accounts = &self.shared().kafka.accounts;
         let login = accounts.login(user.as_ref())?;
         let pool = self.pool(user.as_ref())?;
@@ -239,8 +241,10 @@ impl Transactions {
 
     /// Closes the producers that have not been used for some minutes. Call this from time to time.
     pub fn close_idle(&self) {
-        let pools = self.0.pools.lock();
+        let mut pools = self.0.pools.lock();
         pools.values().for_each(|pool| pool.close_idle());
+        // Each pool has a thread, and any number of users can log in.
+        pools.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.has_producers());
     }
 }
 

@@ -1,0 +1,185 @@
+//! Gives rights to the users that send their own Kafka login. Sluice acts as such a user, so Kafka's
+//! ACLs decide, and the rules need only say what goes beyond them or limits them.
+
+use std::sync::{Arc, LazyLock};
+
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use serde_json::Value;
+use sluice_types::{KafkaUserName, PrincipalName, Timestamp};
+
+use crate::key::contains_key;
+use crate::{Mistake, Mistakes, Mode, RoleRights, Rules};
+
+/// The name that stands where other principals have their issuer.
+pub(crate) const LOGIN_ISSUER: &str = "kafka";
+
+/// Everything about which Kafka's ACLs can decide. They do not cover schemas or the admin port.
+static ROLE_OF_ACLS: LazyLock<Arc<RoleRights>> = LazyLock::new(|| {
+    let text = "[role.acls]\nread = ['*']\nwrite = ['*']\ngroups = ['*']\n\
+                view_queues = ['*']\nmanage_queues = ['*']\nmanage_topics = ['*']";
+    let roles = Rules::parse(text).expect("the role is valid").roles;
+    roles.into_values().next().expect("the text has a role")
+});
+
+/// Whether rules accept Kafka logins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LoginUse {
+    #[default]
+    Off,
+    BesideFile,
+    /// There is no access file, so the admin port has no access control.
+    Alone,
+}
+
+/// Identifies a password or token within one process. Nothing else can be learnt from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LoginDigest(pub [u8; 32]);
+
+impl Rules {
+    /// Returns the rules of a node that accepts Kafka logins and has no access file.
+    pub fn of_kafka_logins() -> Self {
+        Self {
+            fingerprint: "kafka_logins".to_owned(),
+            logins: LoginUse::Alone,
+            ..Self::default()
+        }
+    }
+
+    /// Makes the rules of an access file accept Kafka logins too.
+    ///
+    /// # Errors
+    /// If the file would let somebody pass for a Kafka user, or get around Kafka's ACLs.
+    pub fn with_kafka_logins(mut self) -> Result<Self, Mistakes> {
+        let mut mistakes = Vec::new();
+        if self.mode == Mode::Observe {
+            let message = "must be \"enforce\" with access.kafka_logins: requests without a \
+                           credential would get around Kafka's ACLs";
+            mistakes.push(Mistake::new("mode", message));
+        }
+        let is_taken = "has a name that access.kafka_logins uses: rename it";
+        if self
+            .issuers
+            .iter()
+            .any(|it| it.name.as_str() == LOGIN_ISSUER)
+        {
+            mistakes.push(Mistake::new("issuer.kafka", is_taken));
+        }
+        if self.has_common_names_of(LOGIN_ISSUER) {
+            mistakes.push(Mistake::new("certificate.kafka", is_taken));
+        }
+        let with_keys = self.keys.values().map(|entry| &entry.identity);
+        let signers = self.signers.iter().map(|(identity, _)| identity);
+        for identity in with_keys.chain(signers) {
+            let name = &identity.principal().name;
+            if name.as_str().starts_with(PrincipalName::LOGIN_PREFIX) {
+                let message = "is a Kafka user, so it can have no keys and no signature";
+                mistakes.push(Mistake::new(&format!("principal.{name}"), message));
+            }
+        }
+        if !mistakes.is_empty() {
+            return Err(Mistakes(mistakes));
+        }
+        self.logins = LoginUse::BesideFile;
+        Ok(self)
+    }
+
+    /// Returns whether these rules come from an access file.
+    pub fn has_file(&self) -> bool {
+        self.logins != LoginUse::Alone
+    }
+
+    pub fn accepts_kafka_logins(&self) -> bool {
+        self.logins != LoginUse::Off
+    }
+
+    /// Returns whether a secret that is none of the valid API keys is for Kafka. An expired key and a
+    /// token of one of the issuers must not be sent there.
+    pub fn is_for_kafka(&self, secret: &str) -> bool {
+        let is_of_issuer = || !self.issuers.is_empty() && self.issuer_of(secret).is_ok();
+        self.accepts_kafka_logins() && !contains_key(secret) && !is_of_issuer()
+    }
+
+    /// Returns the Kafka user of a principal, if it is that of a Kafka login.
+    pub(crate) fn login_user(&self, name: &PrincipalName) -> Option<KafkaUserName> {
+        let username = name.as_str().strip_prefix(PrincipalName::LOGIN_PREFIX)?;
+        self.accepts_kafka_logins()
+            .then(|| KafkaUserName::of_login(username))
+    }
+}
+
+/// Returns the role that a Kafka login has besides these. It has none as soon as one of them says
+/// which topics or groups it may use, so a role with only limits or `deny` takes no other right away.
+pub(crate) fn role_of_acls(roles: &[&Arc<RoleRights>]) -> Option<&'static Arc<RoleRights>> {
+    let names_something = |role: &&Arc<RoleRights>| {
+        let lists = [&role.read, &role.write, &role.groups];
+        !role.read_where.is_empty() || lists.iter().any(|list| !list.is_empty())
+    };
+    (!roles.iter().any(names_something)).then(|| &*ROLE_OF_ACLS)
+}
+
+/// Returns the user that a token for Kafka names in `claim`, and when the token expires. Both can be
+/// trusted only after Kafka has accepted the token.
+pub fn read_kafka_token(token: &str, claim: &str) -> Option<(String, Timestamp)> {
+    let claims = insecure_decode_claims::<Value>(token).ok()?;
+    let user = claims.get(claim)?.as_str()?;
+    let seconds = claims.get("exp")?.as_f64()?;
+    let end = Timestamp::from_millis((seconds * 1_000.0) as i64);
+    Some((user.to_owned(), end))
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_types::{CredentialKind, TopicName};
+
+    use super::*;
+    use crate::{Caller, IdentifiedSender};
+
+    fn alice(rules: &Rules) -> Option<Caller> {
+        let sender = IdentifiedSender {
+            principal: sluice_types::Principal::named("kafka/alice".parse().unwrap()),
+            credential: CredentialKind::KafkaLogin,
+        };
+        Caller::of_sender(Some(rules), Some(sender))
+    }
+
+    #[test]
+    fn roles_limit_a_login_only_in_what_they_name() {
+        let [orders, cards] = ["orders", "cards"].map(|it| it.parse::<TopicName>().unwrap());
+        for (role, expected) in [
+            ("sessions = 1", [true, true, true]),
+            ("deny = ['cards']", [true, false, true]),
+            ("read = ['orders']", [true, false, false]),
+        ] {
+            let text = format!("[principal.'kafka/*']\nroles = ['r']\n[role.r]\n{role}");
+            let rules = Rules::parse(&text).unwrap().with_kafka_logins().unwrap();
+            let caller = alice(&rules).unwrap();
+            let allowed = [
+                caller.can_read(&orders),
+                caller.can_read(&cards),
+                caller.can_write(&orders),
+            ];
+            assert_eq!(allowed, expected, "{role}");
+            assert_eq!(caller.kafka_user(), Some(&KafkaUserName::of_login("alice")));
+        }
+    }
+
+    #[test]
+    fn a_node_without_kafka_logins_serves_no_call_of_one() {
+        assert!(alice(&Rules::default()).is_none());
+        let sender = alice(&Rules::of_kafka_logins()).unwrap().sender();
+        assert!(Caller::of_sender(None, sender).is_none());
+    }
+
+    #[test]
+    fn a_file_cannot_let_anybody_pass_for_a_kafka_user() {
+        let key = crate::KeyHash::of("key");
+        for text in [
+            "mode = 'observe'".to_owned(),
+            "[issuer.kafka]\nurl = 'https://id.example.com'\naudience = 'sluice'".to_owned(),
+            format!("[principal.'kafka/alice']\nkeys = ['{key}']"),
+        ] {
+            let combined = Rules::parse(&text).unwrap().with_kafka_logins();
+            assert!(combined.is_err(), "must be refused: {text}");
+        }
+    }
+}

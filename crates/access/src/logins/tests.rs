@@ -1,0 +1,222 @@
+//! Tests when Kafka is asked about a login, on a paused clock.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use tokio::task::JoinSet;
+
+use super::*;
+
+const SECRET: &[u8] = b"the secret of the cluster";
+
+/// A wall clock that follows the paused one.
+struct PausedClock(Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> Timestamp {
+        Timestamp::from_millis(self.0.elapsed().as_millis() as i64)
+    }
+}
+
+/// A node's logins, and a Kafka that accepts one password and every token.
+struct Fixture {
+    logins: Arc<KafkaLogins>,
+    password: Arc<Mutex<&'static str>>,
+    questions: Arc<AtomicUsize>,
+}
+
+fn fixture(secret: &[u8]) -> Arc<Fixture> {
+    let keys = SealingKeys::derive("test", "cluster", [secret].into_iter());
+    let clock = Arc::new(PausedClock(Instant::now()));
+    let fixture = Fixture {
+        logins: KafkaLogins::new("sub".to_owned(), keys, clock).unwrap(),
+        password: Arc::new(Mutex::new("right")),
+        questions: Arc::default(),
+    };
+    let right = Arc::clone(&fixture.password);
+    let questions = Arc::clone(&fixture.questions);
+    let ask = move |login: KafkaLogin| -> Asking {
+        questions.fetch_add(1, Ordering::Relaxed);
+        let is_accepted = match &*login.credentials {
+            KafkaCredentials::Password { password, .. } => password == *right.lock(),
+            _ => true,
+        };
+        Box::pin(async move {
+            sleep(Duration::from_millis(10)).await;
+            Ok(is_accepted)
+        })
+    };
+    fixture.logins.ask_kafka.get_or_init(|| Box::new(ask));
+    Arc::new(fixture)
+}
+
+impl Fixture {
+    async fn send(&self, user: Option<&str>, secret: &str) -> Result<Login, NotIdentified> {
+        let source = LoginSource {
+            basic_user: user.map(str::to_owned),
+            is_encrypted: true,
+            address: None,
+        };
+        let deadline = || Deadline::after(Duration::from_secs(30));
+        self.logins.authenticate(&source, secret, deadline).await
+    }
+
+    async fn accepts(&self, password: &str) -> bool {
+        self.send(Some("alice"), password).await.is_ok()
+    }
+
+    /// Returns the secret with which the Kafka clients of `alice` log in.
+    fn secret_in_use(&self) -> Option<String> {
+        match &*self.logins.credentials(&KafkaUserName::of_login("alice"))? {
+            KafkaCredentials::Password { password, .. } => Some(password.clone()),
+            KafkaCredentials::Token { token, .. } => Some(token.clone()),
+            KafkaCredentials::Certificate { .. } => None,
+        }
+    }
+
+    fn questions(&self) -> usize {
+        self.questions.load(Ordering::Relaxed)
+    }
+}
+
+fn token(end_seconds: u64) -> String {
+    let claims = format!(r#"{{"sub":"alice","exp":{end_seconds}}}"#);
+    let parts = [r#"{"alg":"RS256"}"#, &claims, "signature"];
+    parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_changed_password_counts_within_a_minute_and_no_request_waits_for_the_check() {
+    let node = fixture(SECRET);
+    assert!(node.accepts("right").await);
+    for _ in 0..100 {
+        sleep(Duration::from_secs(1)).await;
+        let sent_at = Instant::now();
+        assert!(node.accepts("right").await);
+        assert_eq!(sent_at.elapsed(), Duration::ZERO);
+    }
+    assert_eq!(node.questions(), 3);
+
+    *node.password.lock() = "new";
+    assert!(node.accepts("new").await);
+    assert!(
+        node.accepts("right").await,
+        "the last decision still counts"
+    );
+    assert_eq!(node.secret_in_use().as_deref(), Some("new"));
+    sleep(ACCEPTED_FOR).await;
+    assert!(!node.accepts("right").await);
+    assert_eq!(node.secret_in_use().as_deref(), Some("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stream_of_a_changed_password_ends_within_a_minute() {
+    let node = fixture(SECRET);
+    let digest = node.send(Some("alice"), "right").await.unwrap().digest;
+    *node.password.lock() = "new";
+    let changed_at = Instant::now();
+    while node.logins.confirm(digest).await.is_ok() {
+        sleep(STREAM_CHECK_INTERVAL).await;
+        assert!(changed_at.elapsed() < Duration::from_secs(60));
+    }
+    assert_eq!(node.secret_in_use(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_passwords_are_limited_and_do_not_lock_the_user_out() {
+    let node = fixture(SECRET);
+    assert!(node.accepts("right").await);
+    sleep(ACCEPTED_FOR).await;
+    let mut guesses = JoinSet::new();
+    for guess in 0..1_000 {
+        let node = Arc::clone(&node);
+        guesses.spawn(async move { node.send(Some("alice"), &guess.to_string()).await });
+    }
+    sleep(Duration::from_millis(100)).await;
+    let sent_at = Instant::now();
+    assert!(node.accepts("right").await);
+    assert!(node.send(Some("bob"), "right").await.is_ok());
+    assert!(sent_at.elapsed() < attempts::PAUSE, "they must not wait");
+    let errors = Vec::from_iter(guesses.join_all().await.into_iter().map(Result::unwrap_err));
+    let limited = errors
+        .iter()
+        .filter(|it| **it == NotIdentified::TooManyLogins);
+    assert_eq!(limited.count(), 995);
+    assert_eq!(node.secret_in_use().as_deref(), Some("right"));
+
+    *node.password.lock() = "new";
+    assert!(node.accepts("new").await, "nothing is left of the guesses");
+}
+
+#[tokio::test(start_paused = true)]
+async fn guesses_for_many_users_are_limited_for_their_address() {
+    let node = fixture(SECRET);
+    let mut guesses = JoinSet::new();
+    for user in 0..100 {
+        let node = Arc::clone(&node);
+        guesses.spawn(async move { node.send(Some(&format!("u{user}")), "wrong").await });
+    }
+    sleep(attempts::PAUSE).await;
+    assert_eq!(node.questions(), attempts::PLACES_OF_ADDRESS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_with_the_same_login_share_one_check() {
+    let node = fixture(SECRET);
+    let mut requests = JoinSet::new();
+    for password in ["right", "wrong"].repeat(50) {
+        let node = Arc::clone(&node);
+        requests.spawn(async move { node.accepts(password).await == (password == "right") });
+    }
+    assert_eq!(requests.join_all().await, [true; 100]);
+    assert_eq!(node.questions(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_change_to_a_later_token_before_theirs_expires() {
+    let node = fixture(SECRET);
+    let [first, second] = [30, 40].map(token);
+    for token in [&first, &second] {
+        node.send(None, token).await.unwrap();
+    }
+    assert_eq!(node.secret_in_use().as_ref(), Some(&first));
+    sleep(Duration::from_secs(25)).await;
+    for token in [&second, &first] {
+        node.send(None, token).await.unwrap();
+    }
+    assert_eq!(node.secret_in_use().as_ref(), Some(&second));
+    sleep(Duration::from_secs(5)).await;
+    let expired = node.send(None, &first).await.unwrap_err();
+    assert_eq!(expired, InvalidCredential::Ended.into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_could_stand_for_another_user_never_reaches_kafka() {
+    let node = fixture(SECRET);
+    for user in [
+        "",
+        " alice",
+        "alice\0bob",
+        "$ConnectionString",
+        &"a".repeat(300),
+    ] {
+        let refused = node.send(Some(user), "right").await.unwrap_err();
+        assert_eq!(refused, InvalidCredential::KafkaUser.into());
+    }
+    assert_eq!(node.questions(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_node_with_the_secret_can_use_a_sealed_login_and_only_for_its_user() {
+    let [entry, owner, stranger] = [SECRET, SECRET, b"the secret of another one"].map(fixture);
+    let [alice, bob] = ["alice", "bob"].map(KafkaUserName::of_login);
+    assert!(entry.accepts("right").await);
+    let sealed = entry.logins.seal(&alice).unwrap();
+    let bytes = URL_SAFE_NO_PAD.decode(&sealed).unwrap();
+    assert!(!bytes.windows(5).any(|window| window == b"right"));
+    assert!(!stranger.logins.receive(&alice, &sealed));
+    assert!(!owner.logins.receive(&bob, &sealed));
+    assert!(owner.logins.receive(&alice, &sealed));
+    assert_eq!(owner.secret_in_use().as_deref(), Some("right"));
+}

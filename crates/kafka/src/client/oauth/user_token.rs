@@ -1,0 +1,38 @@
+//! A client of a user who has sent a token logs in with that one, and asks no identity provider.
+//! librdkafka has no property for a token, so it travels in two of our own until the client exists.
+
+use std::time::Duration;
+
+use rdkafka::ClientConfig;
+use sluice_types::{Clock, SystemClock, Timestamp};
+use tokio::time::Instant;
+
+use super::OauthToken;
+use super::settings::take_extensions;
+
+const TOKEN: &str = "sluice.user.token";
+const TOKEN_END: &str = "sluice.user.token.end";
+
+/// Makes a client log in with this token, whatever mechanism the node itself uses.
+pub(in crate::client) fn set_user_token(client: &mut ClientConfig, token: &str, end: Timestamp) {
+    client.remove("sasl.mechanism");
+    client.set("sasl.mechanisms", "OAUTHBEARER");
+    client.set(TOKEN, token);
+    client.set(TOKEN_END, end.as_millis().to_string());
+}
+
+/// Takes the token of [`set_user_token`] out of the properties, with those for the node's own tokens.
+pub(in crate::client) fn take_user_token(client: &mut ClientConfig) -> Option<OauthToken> {
+    let value = client.get(TOKEN)?.to_owned();
+    let end_millis: i64 = client.get(TOKEN_END)?.parse().ok()?;
+    client.remove(TOKEN);
+    client.remove(TOKEN_END);
+    let remaining_millis = end_millis.saturating_sub(SystemClock.now().as_millis());
+    Some(OauthToken {
+        value,
+        client_id: "user".to_owned(),
+        extensions: take_extensions(client),
+        requested_at: Instant::now(),
+        lifetime: Duration::from_millis(remaining_millis.try_into().unwrap_or(0)),
+    })
+}

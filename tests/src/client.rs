@@ -45,6 +45,8 @@ pub struct ApiClient {
     tls: Option<ClientConfig>,
     /// Sent with every request.
     key: Option<String>,
+    /// A Kafka user and its password, which are sent if there is no key.
+    login: Option<(String, String)>,
     stream_end: Option<&'static str>,
 }
 
@@ -81,6 +83,7 @@ impl ApiClient {
             http,
             tls,
             key: None,
+            login: None,
             stream_end: None,
         }
     }
@@ -93,6 +96,13 @@ impl ApiClient {
     #[must_use]
     pub fn with_key(mut self, key: &str) -> Self {
         self.key = Some(key.to_owned());
+        self
+    }
+
+    /// Sends a Kafka user and its password with every request.
+    #[must_use]
+    pub fn with_login(mut self, user: &str, password: &str) -> Self {
+        self.login = Some((user.to_owned(), password.to_owned()));
         self
     }
 
@@ -192,9 +202,10 @@ impl ApiClient {
         let request = self
             .http
             .request(method, format!("{}{path}", self.base_url));
-        match &self.key {
-            Some(key) => request.bearer_auth(key),
-            None => request,
+        match (&self.key, &self.login) {
+            (Some(key), _) => request.bearer_auth(key),
+            (None, Some((user, password))) => request.basic_auth(user, Some(password)),
+            (None, None) => request,
         }
     }
 

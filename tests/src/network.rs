@@ -11,7 +11,7 @@
 //! ```
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -67,6 +67,15 @@ impl TestNetwork {
     /// Returns the address at which the other nodes reach a node.
     pub fn address(&self, node: usize) -> String {
         self.listeners[node].address.to_string()
+    }
+
+    /// Returns a buffer that gets all traffic between the nodes from now on.
+    pub fn record(&self) -> Arc<Mutex<Vec<u8>>> {
+        let recording = Arc::<Mutex<Vec<u8>>>::default();
+        for link in self.listeners.iter().flat_map(|it| it.links.iter()) {
+            link.send_modify(|state| state.recording = Some(Arc::clone(&recording)));
+        }
+        recording
     }
 
     /// Drops all data on the connections that `from` opens to `to`, both existing and new ones.

@@ -160,7 +160,7 @@ impl AccessCheck {
             return None;
         }
         self.acls_asked_at = Some(Instant::now());
-        let topics = match &member.metadata.mode {
+        let topics = match &member.metadata().mode {
             AssignmentMode::Subscribed => setup.spec.topics.clone(),
             AssignmentMode::Assigned { partitions, .. } => {
                 partitions.topics().keys().cloned().collect()

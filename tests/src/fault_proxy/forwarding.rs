@@ -161,6 +161,9 @@ async fn copy_bytes(
                     }
                     let bytes = buffer[..count].to_vec();
                     on_bytes(&bytes);
+                    if let Some(recording) = &state.borrow().recording {
+                        recording.lock().expect("no writer panics").extend(&bytes);
+                    }
                     let sent = queue.send((Instant::now() + delay, bytes)).await;
                     sent.map_err(|_| MustReset)?;
                 }

@@ -1,5 +1,6 @@
 //! Describes the faults of the TCP connections between two processes.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Selects the direction of a connection in which a fault works.
@@ -34,6 +35,8 @@ pub(crate) struct LinkState {
     pub(super) silences: u64,
     /// Connections whose first bytes contain this text are reset.
     pub(super) cut_client: Option<String>,
+    /// Gets all bytes that pass, in both directions.
+    pub(crate) recording: Option<Arc<Mutex<Vec<u8>>>>,
     fault_to_server: StreamFault,
     fault_to_client: StreamFault,
 }
@@ -47,6 +50,7 @@ impl LinkState {
             resets: 0,
             silences: 0,
             cut_client: None,
+            recording: None,
             fault_to_server: StreamFault::None,
             fault_to_client: StreamFault::None,
         }

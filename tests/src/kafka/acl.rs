@@ -33,6 +33,7 @@ pub enum Resource<'a> {
 /// Names the operation that an ACL allows, with its number in Kafka's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AclOperation {
+    All = 2,
     /// Reading a topic, or being a member of a group.
     Read = 3,
     Write = 4,

@@ -56,7 +56,7 @@ mod request_log;
 mod rewriting_proxy;
 mod segments;
 mod settings;
-mod tools;
+
 mod topics;
 mod users;
 

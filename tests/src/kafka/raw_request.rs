@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use kacrab_protocol::frame::{RequestFrameSpec, decode_response_envelope, encode_request_frame};
 use kacrab_protocol::generated::{
     AlterClientQuotasRequestData, AlterClientQuotasResponseData,
-    AlterPartitionReassignmentsRequestData, AlterPartitionReassignmentsResponseData, ApiKey,
+    AlterPartitionReassignmentsRequestData, AlterPartitionReassignmentsResponseData,
+    AlterUserScramCredentialsRequestData, AlterUserScramCredentialsResponseData, ApiKey,
     CreateAclsRequestData, CreateAclsResponseData, DeleteAclsRequestData, DeleteAclsResponseData,
     DescribeAclsRequestData, DescribeAclsResponseData, DescribeConfigsRequestData,
     DescribeConfigsResponseData, DescribeProducersRequestData, DescribeProducersResponseData,
@@ -66,6 +67,8 @@ macro_rules! raw_requests {
 raw_requests! {
     AlterClientQuotas 1: AlterClientQuotasRequestData -> AlterClientQuotasResponseData,
         |response| &response.entries;
+    AlterUserScramCredentials 0: AlterUserScramCredentialsRequestData -> AlterUserScramCredentialsResponseData,
+        |response| &response.results;
     CreateAcls 3: CreateAclsRequestData -> CreateAclsResponseData, |response| &response.results;
     DeleteAcls 3: DeleteAclsRequestData -> DeleteAclsResponseData, |response| &response.filter_results;
     DescribeAcls 3: DescribeAclsRequestData -> DescribeAclsResponseData, |response| [response];

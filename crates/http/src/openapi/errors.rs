@@ -55,7 +55,10 @@ pub(super) fn error_responses(
         .chain(route.errors.iter().copied().flatten())
     {
         let status = code.info().status;
-        by_status.entry(status).or_default().push(*code);
+        let codes = by_status.entry(status).or_default();
+        if !codes.contains(code) {
+            codes.push(*code);
+        }
     }
     let by_status = by_status.into_iter();
     by_status.map(move |(status, codes)| {

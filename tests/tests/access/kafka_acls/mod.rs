@@ -2,6 +2,7 @@
 //! refused at once, the response says what to change, and the request succeeds after the change.
 
 mod kafka_users;
+pub(crate) mod logins;
 mod tokens;
 mod topics;
 mod transactions;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::kafka::{AclOperation, Resource};
+use sluice_tests::kafka::{AclOperation, Resource, TestKafkaBuilder};
 use sluice_tests::{
     ApiClient, ApiResponse, ApiResult, SharedFixture, TestCluster, TestKafka, TestNode,
     TestNodeBuilder, eventually, unique,
@@ -28,14 +29,19 @@ pub(crate) const PASSWORD: &str = "alice-secret";
 /// Returns the Kafka that these tests share. `alice` may do only what a test has allowed.
 pub(crate) async fn kafka() -> &'static TestKafka {
     static KAFKA: SharedFixture<TestKafka> = SharedFixture::empty();
-    let builder = TestKafka::builder()
+    KAFKA
+        .get_or_init(async || kafka_with_scram().start().await)
+        .await
+}
+
+fn kafka_with_scram() -> TestKafkaBuilder {
+    TestKafka::builder()
         .sasl()
         .property("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")
         .property(
             "listener.name.sasl.scram-sha-512.sasl.jaas.config",
             "org.apache.kafka.common.security.scram.ScramLoginModule required;",
-        );
-    KAFKA.get_or_init(async || builder.start().await).await
+        )
 }
 
 /// Returns a builder for a node that logs in as `alice` and logs at the level `trace`.

@@ -21,7 +21,7 @@ const ADMIN_ROLES: [&str; 3] = ["prometheus", "auditor", "operator"];
 
 /// Which principals can use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
+pub(super) enum Access {
     Public,
     /// Every principal, with a response of its own.
     EveryPrincipal,
@@ -40,17 +40,34 @@ enum Access {
 }
 
 /// A request that succeeds if the right principal sends it.
-struct RouteCall {
-    path: String,
-    body: Value,
-    access: Access,
-    status: u16,
+pub(super) struct RouteCall {
+    pub(super) path: String,
+    pub(super) body: Value,
+    pub(super) access: Access,
+    pub(super) status: u16,
+}
+
+/// A node whose routes are tried, and how its principals authenticate.
+pub(super) trait TriedNode {
+    fn client(&self, principal: &str) -> ApiClient;
+
+    async fn kafka(&self) -> &'static TestKafka;
+}
+
+impl TriedNode for NodeWithRules {
+    fn client(&self, principal: &str) -> ApiClient {
+        Self::client(self, principal)
+    }
+
+    async fn kafka(&self) -> &'static TestKafka {
+        TestKafka::shared().await
+    }
 }
 
 /// Returns how to call a route. `topic` is one of `billing`. A session in the path belongs to
 /// `owner`.
-async fn call_of(
-    node: &NodeWithRules,
+pub(super) async fn call_of(
+    node: &impl TriedNode,
     owner: &str,
     method: &str,
     path: &str,
@@ -194,12 +211,14 @@ async fn call_of(
     };
     let group = unique("billing-group");
     if (method, path) == ("DELETE", "/api/groups/{group}") {
-        let kafka = TestKafka::shared().await;
+        let kafka = node.kafka().await;
         kafka.commit(&group, topic, [(0, 1)]).await.unwrap();
     }
     let mut path = path.to_owned();
     if path == "/api/topics/{topic}" && method != "GET" {
-        path = path.replace("{topic}", &create_topic("billing.new", 0).await);
+        let changed = unique("billing.new.orders");
+        node.kafka().await.create_topic(&changed, 1).await.unwrap();
+        path = path.replace("{topic}", &changed);
     }
     let mut path = path
         .replace("{topic}", topic)
@@ -252,7 +271,7 @@ async fn call_of(
 }
 
 /// Returns who can use a request for operators that the client port has too.
-fn access_on_client_port(template: &str) -> Access {
+pub(super) fn access_on_client_port(template: &str) -> Access {
     match template {
         "/api/consumers"
         | "/api/groups"
@@ -464,7 +483,7 @@ async fn create_belongings(node: &NodeWithRules, principal: &str, address: &str)
 
 /// Checks that a response has no name or address of `billing`, except those that the request had.
 #[track_caller]
-fn assert_nothing_of_billing(request: &str, response: &str) {
+pub(super) fn assert_nothing_of_billing(request: &str, response: &str) {
     let is_separator = |it: char| !it.is_alphanumeric() && !"-_.@".contains(it);
     let sent = Vec::from_iter(request.split(is_separator));
     for word in response.split(is_separator) {
@@ -666,6 +685,21 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     assert_eq!(polled.records()[0]["value"], "hers");
 }
 
+/// Returns the methods and paths of the REST Proxy's API, without the first slash.
+pub(super) fn rest_proxy_routes() -> Vec<(&'static str, &'static str)> {
+    let page = include_str!("../../../../docs/reference/rest-proxy.md");
+    let rows = page.lines().filter_map(|line| {
+        line.strip_prefix("| `")?
+            .split('`')
+            .next()?
+            .split_once(" /")
+    });
+    let mut routes: Vec<(&str, &str)> = rows.collect();
+    // The other requests need the instance.
+    routes.sort_by_key(|route| *route == ("DELETE", "consumers/{group}/instances/{instance}"));
+    routes
+}
+
 /// The document does not have these routes. A unit test keeps the page equal to the route table.
 #[tokio::test]
 async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
@@ -685,16 +719,7 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
         .call(Method::GET, "/v3/clusters", ())
         .await
         .expect(200);
-    let page = include_str!("../../../../docs/reference/rest-proxy.md");
-    let rows = page.lines().filter_map(|line| {
-        line.strip_prefix("| `")?
-            .split('`')
-            .next()?
-            .split_once(" /")
-    });
-    let mut routes: Vec<(&str, &str)> = rows.collect();
-    // The other requests need the instance.
-    routes.sort_by_key(|route| *route == ("DELETE", "consumers/{group}/instances/{instance}"));
+    let routes = rest_proxy_routes();
     let changed_topic = create_topic("billing.new", 0).await;
     let setting = json!([{"name": "compression.type", "value": "gzip"}]);
     let acl = json!({

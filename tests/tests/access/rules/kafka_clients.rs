@@ -147,27 +147,27 @@ async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node
 }
 
 #[tokio::test]
-async fn a_principal_is_refused_if_the_node_can_have_no_further_kafka_clients() {
-    let teams: Vec<_> = (0..50).map(|number| format!("team-{number}")).collect();
-    let own: Vec<_> = teams.iter().map(String::as_str).chain(["shop"]).collect();
-    let access = access_file(&own, &["auditor"]);
+async fn a_full_node_closes_unused_kafka_clients_instead_of_refusing_a_principal() {
+    // Their clients together need more open files than the node can have.
+    let teams: Vec<_> = (0..60).map(|number| format!("team-{number}")).collect();
+    let own: Vec<_> = teams.iter().map(String::as_str).collect();
+    let access = access_file(&own, &[]);
     let kafka = TestKafka::shared().await;
-    let node = TestNode::builder()
-        .kafka(kafka)
-        .access(&access)
-        .start()
-        .await;
-    let list_topics = async |principal: &str| {
-        let client = access.client(principal, &node.client());
-        client.call(Method::GET, "/topics", ()).await
-    };
-    // Clients that were idle for a minute give way, and the first round may take so long.
-    for team in teams.iter().chain(&teams) {
-        list_topics(team).await.expect(200);
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let node = TestNode::builder().kafka(kafka).access(&access);
+    let node = node.setup("ulimit -n 416").start().await;
+    let client = node.client();
+    for team in own.iter().chain(&own[..3]) {
+        let body = json!({"records": [{"value": team}]});
+        let produced = access
+            .client(team, &client)
+            .produce(&topic, &[], body)
+            .await;
+        produced.expect(200);
     }
-    let refused = list_topics("shop").await;
-    let refused = refused.expect_problem(429, "overloaded");
-    assert_eq!(refused["limit_name"], "kafka_clients");
-    assert_eq!(refused["limit"], 50);
-    list_topics("auditor").await.expect(200);
+    let threads = node.threads_by_name();
+    let clients = threads.iter().find(|(name, _)| name == "rdk:main");
+    let is_fewer = clients.is_some_and(|(_, count)| *count < 2 * teams.len());
+    assert!(is_fewer, "some clients must have been closed: {threads:?}");
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! every_route.rs     each route of both ports, asked by everybody
+//! every_route_with_logins.rs  the same for Kafka logins, without any rules
 //! filters.rs         roles that allow only some records of a topic, and tickets
 //! session_ids.rs     each principal has its own ids, and operators see the full ones
 //! placeholders.rs    one role gives each team its own names
@@ -27,6 +28,7 @@
 
 mod cluster;
 mod every_route;
+mod every_route_with_logins;
 mod fair_shares;
 mod filters;
 mod kafka_clients;

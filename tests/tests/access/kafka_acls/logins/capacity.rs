@@ -1,0 +1,81 @@
+//! Measures what a Kafka login costs a node. `docs/internals/logins.md` has the figures.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use sluice_tests::kafka::{AclOperation, Resource};
+use sluice_tests::{AccessFile, ApiClient, unique};
+use tokio::time::Instant;
+
+use super::super::kafka_with_scram;
+use super::{add_user, login, node_builder, produce, whoami};
+
+const USERS: usize = 500;
+const ROUNDS: usize = 3;
+const TIMED_REQUESTS: usize = 1_000;
+
+/// Returns the median time of a request for each client. They take turns, so both meet the same load.
+async fn medians(clients: [&ApiClient; 2], send: impl AsyncFn(&ApiClient)) -> [Duration; 2] {
+    let mut times = [Vec::new(), Vec::new()];
+    for _ in 0..TIMED_REQUESTS {
+        for (client, times) in clients.into_iter().zip(&mut times) {
+            let sent_at = Instant::now();
+            send(client).await;
+            times.push(sent_at.elapsed());
+        }
+    }
+    times.map(|mut times| *times.select_nth_unstable(TIMED_REQUESTS / 2).1)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "starts three brokers of its own: make soak"]
+async fn a_node_of_4_gib_serves_500_active_users_without_a_refusal() {
+    let kafka = kafka_with_scram().brokers(3).start().await;
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 3).await.unwrap();
+    let resource = Resource::Topic(&topic);
+    kafka
+        .allow("*", &[AclOperation::Write], resource)
+        .await
+        .unwrap();
+    let users = Vec::from_iter((0..USERS).map(|number| format!("user-{number}")));
+    let adding = stream::iter(&users).for_each_concurrent(16, |user| add_user(&kafka, user));
+    adding.await;
+    let access = AccessFile::create(&["keyed"], "[role.keyed]\nwrite = ['*']").unwrap();
+    let node = node_builder(&kafka).await.access(&access);
+    let node = node
+        .env("SLUICE_LIMITS__MEMORY_BYTES", "4GiB")
+        .start()
+        .await;
+    let client = node.client();
+
+    let with_key = access.client("keyed", &client);
+    let with_login = login(&client, &users[0]);
+    let both = [&with_key, &with_login];
+    let asking = medians(both, async |it| drop(whoami(it).await.expect(200))).await;
+    let writing = medians(both, async |it| drop(produce(it, &topic).await.expect(200))).await;
+    eprintln!("with a key and a login: whoami {asking:?}, produce {writing:?}");
+
+    let used = || {
+        [
+            node.threads(),
+            node.open_files() as u64,
+            node.rss_bytes() >> 10,
+        ]
+    };
+    let before = used();
+    for _ in 0..ROUNDS {
+        let write = async |user: &String| {
+            // Records without a key go to all three brokers.
+            for _ in 0..3 {
+                produce(&login(&client, user), &topic).await.expect(200);
+            }
+        };
+        stream::iter(&users)
+            .for_each_concurrent(16, |user| write(user))
+            .await;
+    }
+    let after = used();
+    eprintln!("threads, open files and KiB: {before:?} before, {after:?} with {USERS} users");
+    assert!(node.peak_rss_bytes() < 4 << 30);
+}

@@ -1,0 +1,130 @@
+//! Tests what ends a login while Kafka keeps its connections: a new password, the end of a token, and
+//! a revoked ACL.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::json;
+use sluice_tests::kafka::{AclOperation, Resource};
+use sluice_tests::{ApiClient, EventReader, TestKafka, TestTokenIssuer, eventually};
+use sluice_types::{Clock, SystemClock};
+
+use super::super::{DEADLINE, expect_denied, kafka, kafka_with_scram};
+use super::{add_team, login, node_builder, produce, shared_node, whoami};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn subscribe(client: &ApiClient, team: &str) {
+    let subscription = json!({"consumer_id": "worker", "group_id": team, "topics": [team],
+        "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
+    client.subscribe(subscription).await.expect(200);
+}
+
+async fn open_stream(client: &ApiClient, topic: &str) -> EventReader {
+    EventReader::open(client.request(Method::GET, &format!("/api/topics/{topic}/stream"))).await
+}
+
+/// Writes a record, and checks that the session returns it.
+async fn write_and_read(client: &ApiClient, topic: &str, offset: i64) {
+    produce(client, topic).await.expect(200);
+    let polled = client
+        .consume("worker", json!({"timeout_ms": 30_000}))
+        .await;
+    assert_eq!(polled.expect(200).records()[0]["offset"], offset);
+}
+
+/// The node itself uses SCRAM. The broker lets each connection end with its token.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_renews_its_token_keeps_its_session_and_the_old_token_ends() {
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let kafka = kafka_with_scram().tokens_of(&issuer);
+    let kafka = kafka.property("sasl.enabled.mechanisms", "SCRAM-SHA-512,OAUTHBEARER");
+    let kafka: TestKafka = kafka
+        .property("connections.max.reauth.ms", 600_000)
+        .start()
+        .await;
+    let node = node_builder(&kafka).await.start().await;
+    let team = add_team(&kafka).await;
+    let token = |user: &str, seconds: i64| {
+        let end = SystemClock.now().as_millis() / 1_000 + seconds;
+        issuer.token(json!({"sub": user, "exp": end}))
+    };
+    let client = |token: &str| node.client().with_key(token);
+    let stranger = token("stranger", 600);
+    expect_denied(produce(&client(&stranger), &team).await);
+
+    let old_token = token(&team, 15);
+    let old = client(&old_token);
+    subscribe(&old, &team).await;
+    write_and_read(&old, &team, 0).await;
+    let stream = open_stream(&old, &team).await;
+    let renewed = client(&token(&team, 600));
+    write_and_read(&renewed, &team, 1).await;
+
+    assert_eq!(stream.last().await.data["code"], "unauthorized");
+    whoami(&old).await.expect_problem(401, "unauthorized");
+    write_and_read(&renewed, &team, 2).await;
+
+    let unsigned = token(&team, 601);
+    let (claims, _) = unsigned.rsplit_once('.').unwrap();
+    let (_, signature) = stranger.rsplit_once('.').unwrap();
+    let forged = client(&format!("{claims}.{signature}"));
+    whoami(&forged).await.expect_problem(401, "unauthorized");
+    assert!(!node.log_contains(&old_token));
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute: make soak"]
+async fn a_changed_password_ends_requests_and_streams_within_a_minute_but_not_the_session() {
+    let kafka = kafka().await;
+    let node = shared_node().await;
+    let team = add_team(kafka).await;
+    let old = login(&node.client(), &team);
+    subscribe(&old, &team).await;
+    write_and_read(&old, &team, 0).await;
+    let stream = open_stream(&old, &team).await;
+
+    kafka.add_scram_user(&team, "changed").await.unwrap();
+    let last = tokio::time::timeout(MINUTE, stream.last()).await.unwrap();
+    assert_eq!(last.data["code"], "unauthorized");
+    produce(&old, &team)
+        .await
+        .expect_problem(401, "unauthorized");
+    write_and_read(&node.client().with_login(&team, "changed"), &team, 1).await;
+}
+
+#[tokio::test]
+#[ignore = "waits for half a minute: make soak"]
+async fn a_revoked_acl_also_stops_records_that_the_node_has_already_fetched() {
+    let kafka = kafka().await;
+    let node = shared_node().await;
+    let team = add_team(kafka).await;
+    // More than a session fetches ahead.
+    kafka.fill(&team, 20_000, 1_000).await.unwrap();
+    let client = login(&node.client(), &team);
+    subscribe(&client, &team).await;
+    let poll = async || client.consume("worker", json!({"max_records": 1})).await;
+    poll().await.expect(200);
+    let stream = open_stream(&client, &team).await;
+
+    let topic = Resource::Topic(&team);
+    kafka
+        .allow(&team, &[AclOperation::Describe], topic)
+        .await
+        .unwrap();
+    kafka
+        .revoke(&team, &[AclOperation::All], topic)
+        .await
+        .unwrap();
+    let is_refused = async || poll().await.code() == Some("kafka_access_denied");
+    eventually(MINUTE, "polls are refused", is_refused).await;
+    assert_eq!(stream.last().await.data["code"], "kafka_access_denied");
+    expect_denied(poll().await);
+
+    kafka
+        .allow(&team, &[AclOperation::Read], topic)
+        .await
+        .unwrap();
+    let is_served = async || poll().await.status() == Some(200);
+    eventually(DEADLINE, "the session continues", is_served).await;
+}

@@ -1,0 +1,238 @@
+//! Sends a request to every route as users of a Kafka with SCRAM and ACLs. The node has no access file
+//! and its own user may do everything, so only the ACLs can keep a user from what is `billing`'s.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::AclOperation::{All, Describe};
+use sluice_tests::kafka::{Resource, TestRecord};
+use sluice_tests::{ApiClient, SharedFixture, TestKafka, TestNode, TestQueue, eventually, unique};
+
+use super::every_route::{
+    Access, TriedNode, access_on_client_port, assert_nothing_of_billing, call_of, rest_proxy_routes,
+};
+use super::{DEADLINE, billing_session, subscribe};
+use crate::access::kafka_acls::kafka;
+use crate::access::kafka_acls::logins::{add_user, login, shared_node};
+
+/// The key and the value of every record of `billing`.
+const CONTENT: &str = "confidential";
+
+/// `billing` may do everything with its topics and groups, `viewer` may describe them, and `shop` has
+/// only its own.
+struct NodeWithLogins(&'static TestNode);
+
+impl NodeWithLogins {
+    async fn shared() -> Self {
+        static HAS_USERS: SharedFixture<()> = SharedFixture::empty();
+        let add_users = async || {
+            let kafka = kafka().await;
+            for (team, operation, prefix) in [
+                ("billing", All, "billing"),
+                ("viewer", Describe, "billing"),
+                ("shop", All, "shop"),
+            ] {
+                let user = user_of(team);
+                add_user(kafka, &user).await;
+                for (operation, resource) in [
+                    (operation, Resource::TopicsWithPrefix(prefix)),
+                    (operation, Resource::GroupsWithPrefix(prefix)),
+                    (All, Resource::TransactionalIdsWithPrefix("sluice")),
+                    (All, Resource::GroupsWithPrefix("sluice:writer:")),
+                    (All, Resource::TopicsWithPrefix("__sluice-writers")),
+                ] {
+                    kafka.allow(&user, &[operation], resource).await.unwrap();
+                }
+            }
+        };
+        HAS_USERS.get_or_init(add_users).await;
+        Self(shared_node().await)
+    }
+}
+
+/// Other tests have Kafka users with the names of the teams.
+fn user_of(team: &str) -> String {
+    format!("{team}-service")
+}
+
+impl TriedNode for NodeWithLogins {
+    fn client(&self, principal: &str) -> ApiClient {
+        login(&self.0.client(), &user_of(principal))
+    }
+
+    async fn kafka(&self) -> &'static TestKafka {
+        kafka().await
+    }
+}
+
+async fn create_topic(team: &str, content: &str) -> String {
+    let kafka = kafka().await;
+    let topic = unique(&format!("{team}.orders"));
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let records = [content; 2].map(|it| TestRecord::value(it).key(it));
+    kafka.produce(&topic, records).await.unwrap();
+    topic
+}
+
+#[tokio::test]
+async fn no_route_gives_a_login_what_its_acls_deny() {
+    let node = NodeWithLogins::shared().await;
+    let topic = create_topic("billing", CONTENT).await;
+    let [billing, viewer, shop] = ["billing", "viewer", "shop"].map(|it| node.client(it));
+    let wrong = node.0.client().with_login(&user_of("billing"), "wrong");
+    let document = shop.call(Method::GET, "/openapi.json", ()).await;
+    for (template, item) in document.expect(200)["paths"].as_object().unwrap() {
+        for method in item.as_object().unwrap().keys() {
+            let method = method.to_uppercase();
+            let call = call_of(&node, "billing", &method, template, &topic).await;
+            let request = format!("{method} {} {}", call.path, call.body);
+            let ask = async |client: &ApiClient| {
+                let client = client.clone().ending_streams_at("data:");
+                let sent = client.call(method.parse().unwrap(), &call.path, &call.body);
+                sent.await.response()
+            };
+            let access = match call.access {
+                Access::Public => continue,
+                Access::Admin(_) => access_on_client_port(template),
+                access => access,
+            };
+            assert_eq!(ask(&wrong).await.status, 401, "{request}");
+            // Without events, this stream would not end. It selects them like their list.
+            if template != "/api/events/stream" {
+                let of_shop = ask(&shop).await;
+                assert_nothing_of_billing(&request, &of_shop.text);
+                let of_viewer = ask(&viewer).await;
+                assert!(
+                    !of_viewer.text.contains(CONTENT),
+                    "{request}: {}",
+                    of_viewer.text
+                );
+                let refusal = match access {
+                    Access::WithRights => Some(403),
+                    Access::Owner | Access::Team => Some(404),
+                    _ => None,
+                };
+                let may_describe = method == "GET" && access == Access::WithRights;
+                let must_fail = [Some(of_shop), Some(of_viewer).filter(|_| !may_describe)];
+                for response in must_fail.iter().flatten().filter(|_| refusal.is_some()) {
+                    assert_eq!(
+                        Some(response.status),
+                        refusal,
+                        "{request}: {}",
+                        response.text
+                    );
+                }
+            }
+            let own = ask(&billing).await;
+            // Kafka cannot check a ticket, and its ACLs do not cover the schema registry.
+            let needs_file = template == "/api/tickets" || template.starts_with("/api/schemas");
+            let expected = if needs_file { 403 } else { call.status };
+            assert_eq!(own.status, expected, "{request}: {}", own.text);
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_route_of_the_rest_proxy_gives_a_login_what_its_acls_deny() {
+    let node = NodeWithLogins::shared().await;
+    let topic = create_topic("billing", CONTENT).await;
+    let group = unique("billing-group");
+    let kafka = kafka().await;
+    kafka.commit(&group, &topic, [(0, 1)]).await.unwrap();
+    let new_topic = unique("billing.new");
+    let at = json!([{"topic": topic, "partition": 0, "offset": 0}]);
+    for team in ["shop", "viewer"] {
+        let client = node.client(team);
+        let clusters = client
+            .call(Method::GET, "/v3/clusters", ())
+            .await
+            .expect(200);
+        let cluster = clusters["data"][0]["cluster_id"].as_str().unwrap();
+        for (method, template) in rest_proxy_routes() {
+            let body = match (method, template.rsplit('/').next().unwrap()) {
+                ("POST", "{group}") => {
+                    json!({"name": "i", "format": "text", "auto.offset.reset": "earliest"})
+                }
+                ("POST", "{topic}" | "{partition}") => json!({"records": [{"value": "dg=="}]}),
+                ("POST", "topics") => json!({"topic_name": new_topic}),
+                ("POST", "subscription") => json!({"topics": [topic]}),
+                (_, "assignments" | "offsets" | "positions" | "beginning" | "end") => {
+                    json!({"partitions": at, "offsets": at})
+                }
+                _ => json!({}),
+            };
+            let mut path = format!("/{template}?timeout=1000");
+            for (name, value) in [
+                ("{topic}", topic.as_str()),
+                ("{cluster}", cluster),
+                ("{group}", group.as_str()),
+                ("{instance}", "i"),
+                ("{partition}", "0"),
+                ("{broker}", "1"),
+                ("{consumer}", "0"),
+            ] {
+                path = path.replace(name, value);
+            }
+            let response = client.call(method.parse().unwrap(), &path, &body).await;
+            let text = response.response().text;
+            assert!(!text.contains(CONTENT), "{method} {path}: {text}");
+            if team == "shop" {
+                let sent = format!("{method} {path} {body} {topic}");
+                assert_nothing_of_billing(&sent, &text);
+            }
+        }
+    }
+    assert_eq!(kafka.end_offsets(&topic).await.unwrap()[&0], 2);
+    assert_eq!(kafka.committed(&group, &topic).await.unwrap()[&0], 1);
+    assert_eq!(kafka.partition_count(&new_topic).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_login_sees_nothing_that_the_node_has_measured_or_recorded_of_others() {
+    let node = NodeWithLogins::shared().await;
+    let [billing, shop] = ["billing", "shop"].map(|it| node.client(it));
+    let topic = create_topic("billing", CONTENT).await;
+    let session = billing_session(&topic);
+    subscribe(&billing, &session).await;
+    let queue = TestQueue::named(&billing, &unique("billing-queue"), &[&topic]);
+    let messages = queue.receive_count(1, json!({})).await;
+    queue.finish("reject", &messages, json!({})).await;
+
+    // `shop` may read this topic, but not know how far a group of others is in it.
+    let own_topic = create_topic("shop", "own").await;
+    let foreign_group = unique("other-group");
+    let kafka = kafka().await;
+    kafka
+        .commit(&foreign_group, &own_topic, [(0, 1)])
+        .await
+        .unwrap();
+    let named = json!({"group_id": foreign_group, "topics": [own_topic]});
+    shop.subscribe(named)
+        .await
+        .expect_problem(403, "kafka_access_denied");
+
+    let lag_of = async |client: &ApiClient, group: &str| {
+        let path = format!("/api/groups?search={group}");
+        let list = client.call(Method::GET, &path, ()).await.expect(200);
+        list["groups"][0]["lag_records"].clone()
+    };
+    let group = session["group_id"].as_str().unwrap();
+    eventually(DEADLINE, "the lag is measured", async || {
+        lag_of(&billing, group).await == 2 && lag_of(&node.0.admin(), &foreign_group).await == 1
+    })
+    .await;
+    assert_eq!(lag_of(&shop, &foreign_group).await, Value::Null);
+    let backlog = format!("/api/backlog?name={foreign_group}");
+    let backlog = shop.call(Method::GET, &backlog, ()).await.expect(200);
+    assert_eq!(backlog["samples"], json!([]));
+    for path in [
+        "/api/consumers",
+        "/api/groups?native=true",
+        "/api/events",
+        "/api/queues",
+        "/topics",
+    ] {
+        let list = async |client: &ApiClient| client.call(Method::GET, path, ()).await.expect(200);
+        assert!(list(&billing).await.text.contains("billing"), "{path}");
+        assert_nothing_of_billing("", &list(&shop).await.text);
+    }
+}

@@ -2,12 +2,14 @@
 //! another node. With one step for both ports, an owner cannot forget a check of the entry node.
 
 use sluice_access_rules::{Caller, RequiredRights};
+use sluice_kafka::accounts::GroupAcl;
+use sluice_kafka::admin::Admin;
 use sluice_services::Services;
 use sluice_types::{ConsumerId, Limit};
 
 use crate::overload::Gate;
 use crate::problem::{Problem, invalid_field};
-use crate::{Addressed, Call, LocalNode, Recipient, RequestTimes, ServedCall, Work};
+use crate::{Addressed, Call, Effect, LocalNode, Recipient, RequestTimes, ServedCall, Work};
 
 /// What only the port of a request knows and records. The defaults are those for another node's call.
 pub trait Requester {
@@ -48,7 +50,24 @@ pub async fn admit(gate: &mut Gate, applicant: &Applicant<'_>) -> Result<Option<
     applicant.caller.check(required)?;
     refuse_reserved_topics(required)?;
     refuse_reserved_group(applicant.node, required)?;
-    gate.take_turn(applicant).await
+    let refusal = gate.take_turn(applicant).await?;
+    require_group_acl(applicant, GroupAcl::Describe).await?;
+    Ok(refusal)
+}
+
+/// Asks Kafka about the group or queue of a request with a Kafka login, whose rights allow every name.
+async fn require_group_acl(applicant: &Applicant<'_>, acl: GroupAcl) -> Result<(), Problem> {
+    let group = applicant.required.group_or_queue();
+    let Some(group) = group.filter(|_| applicant.caller.has_kafka_login()) else {
+        return Ok(());
+    };
+    let admin = Admin {
+        kafka: &applicant.node.kafka,
+        identity: applicant.caller.kafka_identity(),
+        deadline: applicant.times.work_deadline,
+    };
+    // Boxed, because the future would enlarge that of every request.
+    Ok(Box::pin(admin.require_group_acl(group, acl)).await?)
 }
 
 /// Completes a call with this node's rules and registry, sets its time limits, and [admits](admit) it.
@@ -78,6 +97,10 @@ pub async fn admit_call<C: ServedCall>(
         session: to.consumer_id(),
     };
     let refusal = admit(gate, &applicant).await?;
+    if C::EFFECT == Effect::Create {
+        // A session keeps others from resetting or deleting its group, even if it never joins.
+        require_group_acl(&applicant, GroupAcl::Read).await?;
+    }
     call.routed.refusal = refusal.or(call.routed.refusal);
     Ok(())
 }

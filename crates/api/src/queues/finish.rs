@@ -222,12 +222,32 @@ async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<R
     let count = input.receipts.len();
     let to = ToQueue(QueueAddress::of_any_revision(&input.queue.name));
     let command = FinishMessages(queues::Finish(input.receipts, input.actions.clone()));
-    let results = send_command(request, request.call(), to, command).await;
+    let results = match check_acls(request, &input.queue).await {
+        Ok(()) => send_command(request, request.call(), to, command).await,
+        Err(denied) if denied.code == Code::KafkaAccessDenied => return Err(denied),
+        Err(problem) => Err(problem),
+    };
     let results = results.unwrap_or_else(|problem| vec![outcome_after(&problem); count]);
     input
         .actions
         .count_outcomes(&request.state().queues, &results);
     Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(count))
+}
+
+/// Checks that the caller's Kafka user may work on the queue. A receipt is no proof of that.
+async fn check_acls(request: &RequestContext, queue: &RequestedQueue) -> Result<(), Problem> {
+    let caller = request.caller();
+    if caller.kafka_user().is_none() {
+        return Ok(());
+    }
+    let Some(known) = &queue.known else {
+        return queue.find(request).await.map(drop);
+    };
+    let queues = &request.state().queues;
+    let deadline = request.times().work_deadline;
+    Ok(queues
+        .authorize_worker(&queue.name, known, caller, deadline)
+        .await?)
 }
 
 /// Returns what has become of the messages of a command that has failed, on whichever node.

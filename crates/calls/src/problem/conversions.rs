@@ -255,7 +255,7 @@ impl From<sluice_kafka::Error> for Problem {
             .with("partitions", partitions_json(&partitions)),
             Error::AccessDenied(reason) => Self::new(
                 Code::KafkaAccessDenied,
-                format!("Kafka refuses access to this proxy: {reason}."),
+                format!("Kafka refuses access: {reason}."),
             ),
             Error::KafkaUserUnavailable { user, reason } => Self::new(
                 Code::KafkaUserUnavailable,

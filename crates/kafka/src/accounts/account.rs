@@ -8,6 +8,7 @@ use sluice_runtime::BlockingPool;
 use sluice_types::KafkaIdentity;
 use tokio::time::Instant;
 
+use super::group_acls::AllowedGroups;
 use crate::client::{AccountLogin, CurrentCluster, KafkaCluster};
 use crate::producer::AccountProducers;
 
@@ -19,6 +20,7 @@ pub struct KafkaAccount {
     /// The threads for requests about topics. Kafka delays them if the account is over
     /// its quota.
     pub blocking: BlockingPool,
+    pub(super) allowed_groups: AllowedGroups,
     last_used: Mutex<Instant>,
 }
 
@@ -36,6 +38,7 @@ impl KafkaAccount {
             producers: AccountProducers::new(current_cluster.clone(), blocking.clone()),
             blocking,
             current_cluster,
+            allowed_groups: AllowedGroups::default(),
             last_used: Mutex::new(Instant::now()),
         }
     }

@@ -12,6 +12,7 @@
 //! Sessions do not keep an account: each has its own Kafka consumer.
 
 mod account;
+mod group_acls;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use crate::client::{
 };
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
+pub use group_acls::GroupAcl;
 
 /// How long the clients of an account are kept without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);

@@ -197,18 +197,33 @@ async fn a_login_sees_nothing_that_the_node_has_measured_or_recorded_of_others()
     let messages = queue.receive_count(1, json!({})).await;
     queue.finish("reject", &messages, json!({})).await;
 
-    // `shop` may read this topic, but not know how far a group of others is in it.
-    let own_topic = create_topic("shop", "own").await;
-    let foreign_group = unique("other-group");
+    // The node goes on measuring this group after `shop` has lost the ACL for its topic.
     let kafka = kafka().await;
+    let lost_topic = create_topic("lent", "own").await;
+    let lost_group = unique("shop-group");
+    let user = user_of("shop");
+    let resource = Resource::Topic(&lost_topic);
+    kafka.allow(&user, &[All], resource).await.unwrap();
     kafka
-        .commit(&foreign_group, &own_topic, [(0, 1)])
+        .commit(&lost_group, &lost_topic, [(0, 1)])
         .await
         .unwrap();
-    let named = json!({"group_id": foreign_group, "topics": [own_topic]});
-    shop.subscribe(named)
-        .await
-        .expect_problem(403, "kafka_access_denied");
+    let id = subscribe(
+        &shop,
+        &json!({"group_id": lost_group, "topics": [lost_topic]}),
+    )
+    .await;
+    shop.delete(&id).await.expect(204);
+    kafka.revoke(&user, &[All], resource).await.unwrap();
+
+    // An instance without topics never reaches Kafka, but would count as a session of the group.
+    let instances = format!("/consumers/{}", session["group_id"].as_str().unwrap());
+    for client in [&shop, &node.client("viewer")] {
+        client
+            .call(Method::POST, &instances, json!({}))
+            .await
+            .expect(403);
+    }
 
     let lag_of = async |client: &ApiClient, group: &str| {
         let path = format!("/api/groups?search={group}");
@@ -217,11 +232,11 @@ async fn a_login_sees_nothing_that_the_node_has_measured_or_recorded_of_others()
     };
     let group = session["group_id"].as_str().unwrap();
     eventually(DEADLINE, "the lag is measured", async || {
-        lag_of(&billing, group).await == 2 && lag_of(&node.0.admin(), &foreign_group).await == 1
+        lag_of(&billing, group).await == 2 && lag_of(&node.0.admin(), &lost_group).await == 1
     })
     .await;
-    assert_eq!(lag_of(&shop, &foreign_group).await, Value::Null);
-    let backlog = format!("/api/backlog?name={foreign_group}");
+    assert_eq!(lag_of(&shop, &lost_group).await, Value::Null);
+    let backlog = format!("/api/backlog?name={lost_group}");
     let backlog = shop.call(Method::GET, &backlog, ()).await.expect(200);
     assert_eq!(backlog["samples"], json!([]));
     for path in [

@@ -27,6 +27,7 @@ use sluice_access_rules::Caller;
 use sluice_cluster::queues::QueueAccess;
 use sluice_cluster::sessions::Error;
 use sluice_kafka::AclOperation;
+use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
@@ -305,7 +306,7 @@ impl Scope {
     }
 
     /// Returns whether the caller may see what the node has measured of a group. For a Kafka login, the
-    /// node measures as its own user, and anybody can name a group in a session, so Kafka is asked.
+    /// node measures as its own user, and an ACL may have been revoked since a session, so Kafka is asked.
     pub(crate) async fn sees_figures(&self, id: &GroupId, group: &VisibleGroup) -> bool {
         let team = self.team.as_ref().filter(|team| team.has_kafka_login());
         let Some(team) = team.filter(|_| group.is_complete) else {
@@ -316,7 +317,11 @@ impl Scope {
             identity: team.kafka_identity(),
             deadline: Deadline::after(ACL_TIMEOUT),
         };
-        if admin.may_describe_group(id.as_str()).await != Ok(true) {
+        if admin
+            .require_group_acl(id, GroupAcl::Describe)
+            .await
+            .is_err()
+        {
             return false;
         }
         let acls = admin

@@ -186,6 +186,11 @@ impl Caller {
         self.identity().is_some_and(|it| it.login_user.is_some())
     }
 
+    /// Returns whether the caller has a Kafka login, and no role says which topics and groups it may use.
+    pub fn is_left_to_acls(&self) -> bool {
+        self.identity().is_some_and(|it| it.is_left_to_acls)
+    }
+
     /// Returns the Kafka identity of the caller's requests that belong to no session and no queue.
     /// While rules are only observed, it is the node itself.
     pub fn kafka_identity(&self) -> KafkaIdentity {
@@ -240,7 +245,10 @@ impl Caller {
 
     /// Returns how far the caller may go with the topics that it manages; `None` if it has no bounds.
     pub fn topic_bounds(&self) -> Option<TopicBounds> {
-        Some(self.identity()?.rights().topic_bounds())
+        let rights = self.identity()?.rights();
+        // Kafka's policies apply to a login, so it gets no default bounds.
+        let is_bounded = !self.is_left_to_acls() || rights.names_topic_bounds();
+        is_bounded.then(|| rights.topic_bounds())
     }
 
     /// Returns whether the caller may read at least some records of a topic.

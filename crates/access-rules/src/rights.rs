@@ -262,6 +262,12 @@ impl Rights {
         TopicBounds::new(max_partitions.max(), configs.cloned().collect())
     }
 
+    /// Returns whether a role has `max_partitions` or `topic_configs`.
+    pub(crate) fn names_topic_bounds(&self) -> bool {
+        let mut roles = self.roles.iter();
+        roles.any(|role| role.max_partitions.is_some() || !role.topic_configs.is_empty())
+    }
+
     /// Returns whether a group can be used.
     pub fn can_use_group(&self, group: &GroupId) -> bool {
         self.includes(|role| &role.groups, group.as_str())

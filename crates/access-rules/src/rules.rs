@@ -59,6 +59,8 @@ pub struct Identity {
     rights: Arc<Rights>,
     /// The Kafka user of a principal that sends its own Kafka login.
     pub(crate) login_user: Option<KafkaUserName>,
+    /// Whether it is such a principal, and no role says what it may use.
+    pub(crate) is_left_to_acls: bool,
 }
 
 impl Identity {
@@ -215,15 +217,14 @@ impl Rules {
     pub fn identify(&self, principal: Principal) -> Identity {
         let login_user = self.login_user(&principal.name);
         let mut roles = Vec::from_iter(self.roles_of(&principal).map(|(_, rights)| rights));
-        if login_user.is_some() {
-            let of_acls = role_of_acls(&roles);
-            roles.extend(of_acls);
-        }
+        let of_acls = login_user.as_ref().and_then(|_| role_of_acls(&roles));
+        roles.extend(of_acls);
         let rights = Rights::new(roles, &principal, &self.value_rule);
         Identity {
             rights: Arc::new(rights),
             principal: Arc::new(principal),
             login_user,
+            is_left_to_acls: of_acls.is_some(),
         }
     }
 

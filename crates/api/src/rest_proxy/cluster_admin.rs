@@ -11,12 +11,12 @@ use sluice_types::AdminRight;
 use super::input::read;
 use crate::prelude::*;
 
-/// The right that the caller's roles must have.
+/// The right that the caller's roles must have. For a Kafka login that no role limits, Kafka decides alone.
 pub(super) struct ClusterRight(Option<AdminRight>);
 
 impl ClusterRight {
-    pub(super) fn new(_request: &RequestContext, right: AdminRight) -> Self {
-        Self(Some(right))
+    pub(super) fn new(request: &RequestContext, right: AdminRight) -> Self {
+        Self(Some(right).filter(|_| !request.caller().is_left_to_acls()))
     }
 
     pub(super) fn required(&self) -> RequiredRights<'_> {

@@ -12,7 +12,8 @@ use sluice_types::{
 
 use super::decisions::{DecisionSubject, Decisions};
 use crate::{
-    CredentialKind, Grant, Identity, Mode, RequiredRights, RoleList, Rules, TopicBounds, Validity,
+    CredentialKind, Grant, Identity, KeyHash, Mode, RequiredRights, RoleList, Rules, TopicBounds,
+    Validity,
 };
 
 /// The sender of an HTTP request in access checks. Clones are cheap, and share the
@@ -218,6 +219,11 @@ impl Caller {
         } else {
             restricted.credential
         })
+    }
+
+    /// Returns the hash of the API key with which the request, or its ticket, was authenticated.
+    pub fn key_hash(&self) -> Option<KeyHash> {
+        self.restricted.as_ref()?.validity.key
     }
 
     /// Returns the filter for reading these topics: what the client asks for, and what the rules

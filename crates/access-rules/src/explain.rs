@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use sluice_types::{Principal, Right, RoleName, TopicName};
+use sluice_types::{Principal, PrincipalName, Right, RoleName};
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
-use crate::{Pattern, Rights, RoleList, Rules};
+use crate::{RoleList, Rules};
 
 /// The reason why a principal has a right or lacks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +17,9 @@ pub enum Explanation {
     Denied(RoleEntry),
     /// This role allows to read only the records that match its filter.
     Filtered(RoleName),
+    /// This entry grants the right, but the topic is named like dead letters, and a role has a `deny`.
+    /// So it depends on the queues.
+    DeadLetters(RoleEntry),
     /// No role grants the right.
     NotAllowed,
 }
@@ -90,8 +93,14 @@ impl Rules {
                 (None, allowed)
             }
         };
+        let identity = self.identify(principal.clone());
+        let depends_on_queues = match right {
+            Right::Read(topic) => identity.rights().may_hold_denied_records(topic),
+            _ => false,
+        };
         match (denied, allowed) {
             (Some(entry), _) => Explanation::Denied(entry),
+            (None, Some(entry)) if depends_on_queues => Explanation::DeadLetters(entry),
             (None, Some(entry)) => Explanation::Allowed(entry),
             (None, None) => {
                 let filtering = roles.into_iter().find(|(_, rights)| {
@@ -105,64 +114,27 @@ impl Rules {
         }
     }
 
-    /// Returns a sentence for each role or principal that has a `deny`, but may read the default
-    /// dead-letter topic of a queue that somebody can create. A dead letter is a copy of
-    /// its record.
-    pub fn warnings(&self) -> Vec<String> {
-        let alone = self.roles.keys();
-        let alone = alone.map(|name| (format!("role.{name}"), vec![name.clone()]));
-        let principals = self.principals.keys().map(|name| {
-            let roles = self.configured_roles(name).cloned().collect();
-            (format!("principal.{name}"), roles)
-        });
-        let mapped = self.issuers.iter().flat_map(|issuer| {
-            let section = |value| format!("issuer.{}.role_map.{value}", issuer.name);
-            let map = issuer.role_map.iter();
-            map.map(move |(value, roles)| (section(value), roles.clone()))
-        });
-        let combined = principals
-            .chain(mapped)
-            .filter(|(_, roles)| roles.len() > 1);
-        let example = self.example_principal();
-        let everybody = Rights::new(self.roles.values(), &example, &self.value_rule);
-        let managed = Vec::from_iter(everybody.patterns(|role| &role.manage_queues));
-        let warning = |(section, roles): (String, Vec<RoleName>)| {
-            let roles = roles.iter().filter_map(|it| self.roles.get(it));
-            let rights = Rights::new(roles, &example, &self.value_rule);
-            let denied = rights.patterns(|role| &role.deny).next()?;
-            let topic = Self::readable_dead_letters(&rights, &managed)?;
-            Some(format!(
-                "{section} may not read {denied}, but may read topics such as {topic}, to which a \
-                 queue on {denied} would copy its dead letters. Add such topics to deny"
-            ))
+    /// Returns the roles that only this principal can have, so that a change affects nobody else.
+    pub fn exclusive_roles(&self, name: &PrincipalName) -> Vec<RoleName> {
+        let is_shared = |role: &RoleName| {
+            let mut others = self.principals.iter().filter(|(other, _)| *other != name);
+            let mut prefixes = self.principal_prefixes.iter();
+            let mut claiming = self.issuers.iter().filter(|it| !it.roles_claims.is_empty());
+            others.any(|(_, roles)| roles.contains(role))
+                || prefixes.any(|(_, roles)| roles.contains(role))
+                || claiming.any(|issuer| {
+                    let mut mapped = issuer.role_map.values().flatten();
+                    issuer.role_map.is_empty() || mapped.any(|it| it == role)
+                })
         };
-        alone.chain(combined).filter_map(warning).collect()
-    }
-
-    /// Returns a principal that has the same value for every placeholder.
-    fn example_principal(&self) -> Principal {
-        const VALUE: &str = "NAME";
-        let paths = self.roles.values().flat_map(|role| role.claims());
-        let claims = paths.map(|path| (path.as_str().to_owned(), [VALUE.to_owned()].into()));
-        Principal {
-            claims: claims.collect(),
-            ..Principal::named(VALUE.parse().expect("this name is valid"))
-        }
-    }
-
-    fn readable_dead_letters(rights: &Rights, managed: &[&Pattern]) -> Option<TopicName> {
-        const SUFFIX: &str = ".dead-letters";
-        // One of the names could be denied by chance.
-        let examples =
-            |pattern: &Pattern| ["jobs", "work"].map(|it| pattern.to_string().replace('*', it));
-        let managed = || managed.iter().copied();
-        let readable = rights.patterns(|role| &role.read);
-        let queues = managed().chain(readable).flat_map(examples);
-        let queues = queues.map(|name| name.trim_end_matches(SUFFIX).to_owned());
-        queues
-            .filter(|queue| managed().any(|pattern| pattern.matches(queue)))
-            .filter_map(|queue| format!("{queue}{SUFFIX}").parse().ok())
-            .find(|topic| rights.can_read(topic))
+        // A role with placeholders is written for many, even if only one principal has it so far.
+        let is_template = |role: &RoleName| {
+            let role = self.roles.get(role);
+            role.is_some_and(|role| role.allowing_templates().next().is_some())
+        };
+        let own = self.principals.get(name).into_iter().flatten();
+        let exclusive = own.filter(|role| !is_shared(role) && !is_template(role));
+        exclusive.cloned().collect()
     }
 
     pub fn role_names(&self, principal: &Principal) -> Vec<RoleName> {
@@ -221,7 +193,7 @@ fn quoted(text: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use sluice_types::AdminRight;
+    use sluice_types::{AdminRight, TopicName};
 
     use super::*;
 
@@ -251,7 +223,7 @@ deny = ["payments.cards"]
         let explain = |right: Right| match rules.explain(&billing(), &right) {
             Explanation::Allowed(entry) => format!("yes: {entry}, {:?}", entry.line_in(FILE)),
             Explanation::Denied(entry) => format!("denied: {entry}, {:?}", entry.line_in(FILE)),
-            Explanation::Filtered(_) | Explanation::NotAllowed => "no".to_owned(),
+            _ => "no".to_owned(),
         };
         let read = |topic: &str| explain(Right::Read(topic.parse().unwrap()));
         assert_eq!(
@@ -312,25 +284,25 @@ deny = ["payments.cards"]
     }
 
     #[test]
-    fn a_denial_that_dead_letters_would_pass_is_a_warning() {
-        for (read, deny, topic) in [
-            ("*", "'cards'", Some("pay-jobs.dead-letters")),
-            ("pay-eu*", "'cards'", Some("pay-eujobs.dead-letters")),
-            ("pay-1.dead-letters", "'cards'", Some("pay-1.dead-letters")),
-            ("*", "'cards', 'pay-jobs*'", Some("pay-work.dead-letters")),
-            ("*", "'cards', 'pay-*'", None),
-            ("orders*", "'cards'", None),
-            ("*", "", None),
+    fn a_role_is_exclusive_only_if_nobody_else_can_get_it() {
+        let issuer = "[issuer.corp]\nurl = 'https://id.example.com'\naudience = 'sluice'";
+        for (rest, expected) in [
+            (String::new(), 2),
+            ("[principal.shop]\nroles = ['auditor']".to_owned(), 1),
+            (
+                format!("{issuer}\n[principal.'corp/*']\nroles = ['auditor']"),
+                1,
+            ),
+            (
+                format!("{issuer}\nroles = 'groups'\nrole_map.it = ['auditor']"),
+                1,
+            ),
+            (format!("{issuer}\nroles = 'groups'"), 0),
+            ("read = ['{name}.*']".to_owned(), 1),
         ] {
-            let file = format!(
-                "[role.deploy]\nmanage_queues = ['pay-*']\n[role.r]\nread = ['{read}']\ndeny = [{deny}]"
-            );
-            let warnings = Rules::parse(&file).unwrap().warnings();
-            assert_eq!(warnings.len(), usize::from(topic.is_some()), "{file}");
-            assert!(
-                warnings.concat().contains(topic.unwrap_or("")),
-                "{warnings:?}"
-            );
+            let rules = Rules::parse(&format!("{FILE}{rest}")).unwrap();
+            let exclusive = rules.exclusive_roles(&billing().name);
+            assert_eq!(exclusive.len(), expected, "{rest}");
         }
     }
 

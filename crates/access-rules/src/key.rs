@@ -95,6 +95,13 @@ impl KeyHash {
         hash.copy_from_slice(digest(&SHA256, key.as_bytes()).as_ref());
         Self(hash)
     }
+
+    /// Returns how the hash begins in the access file, which tells the keys of a principal apart.
+    pub fn abbreviated(&self) -> String {
+        let mut text = self.to_string();
+        text.truncate(HASH_PREFIX.len() + 12);
+        text
+    }
 }
 
 impl FromStr for KeyHash {

@@ -17,6 +17,7 @@ mod bucket;
 mod caller;
 mod certificate;
 mod credential;
+mod dead_letters;
 mod decisions;
 mod explain;
 mod file;
@@ -31,6 +32,7 @@ mod pattern_template;
 mod properties;
 mod rate;
 mod rights;
+mod role_limit;
 mod rules;
 mod sealing;
 mod secure_url;
@@ -49,6 +51,7 @@ pub use certificate::{
     CertificateNames, InvalidMeshHeader, RemoteEnd, certificate_expiries, certificate_expiry,
 };
 pub use credential::CredentialKind;
+pub use dead_letters::DeadLetterSources;
 pub use decisions::{DecisionSubject, Decisions};
 pub use explain::{Explanation, RoleEntry, section_header};
 pub use file::{KafkaUser, Mistake, Mistakes};

@@ -256,14 +256,6 @@ mod tests {
         assert!(found.contains("\"test-\""), "{found}");
     }
 
-    #[test]
-    fn readable_dead_letters_are_a_warning_also_with_placeholders() {
-        let lists = "read = ['{claim.team}.*']\nmanage_queues = ['{claim.team}.*']";
-        let rules = rules(&format!("{lists}\ndeny = ['{{claim.team}}.cards']"));
-        let warnings = rules.warnings().concat();
-        assert!(warnings.contains("NAME.jobs.dead-letters"), "{warnings}");
-    }
-
     proptest! {
         #[test]
         fn two_teams_with_one_role_share_no_name(

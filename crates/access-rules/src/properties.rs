@@ -176,7 +176,9 @@ proptest! {
                 prop_assert!(!is_allowed);
                 prop_assert!(entry.line_in(&text).is_some());
             }
-            Explanation::Filtered(_) | Explanation::NotAllowed => prop_assert!(!is_allowed),
+            Explanation::Filtered(_) | Explanation::DeadLetters(_) | Explanation::NotAllowed => {
+                prop_assert!(!is_allowed);
+            }
         }
     }
 

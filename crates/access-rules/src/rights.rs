@@ -8,9 +8,10 @@ use sluice_types::{
 
 use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
+use crate::role_limit::RoleLimit;
 use crate::template::{Placeholder, Template};
 use crate::value_rule::ValueRule;
-use crate::{Pattern, Rate, TokenClaimPath, TopicBounds};
+use crate::{DeadLetterSources, Pattern, Rate, TokenClaimPath, TopicBounds};
 
 /// The topics, the group and the admin right that a request needs. The default needs no right.
 #[derive(Clone, Debug, Default)]
@@ -110,9 +111,9 @@ pub struct RoleRights {
     pub deny: PatternList,
     pub(crate) admin: Option<AdminRight>,
     /// The maximum number of sessions in the whole cluster.
-    pub(crate) sessions: Option<u32>,
-    pub(crate) requests: Option<Rate>,
-    pub(crate) produce: Option<Rate>,
+    pub(crate) sessions: Option<RoleLimit<u32>>,
+    pub(crate) requests: Option<RoleLimit<Rate>>,
+    pub(crate) produce: Option<RoleLimit<Rate>>,
     pub(crate) kafka_user: Option<KafkaUserName>,
     /// Whether each principal with this role gets Kafka clients that no other principal uses.
     pub(crate) has_own_kafka_clients: bool,
@@ -198,6 +199,8 @@ pub struct Rights {
     roles: Vec<Arc<RoleRights>>,
     /// The `read_where` of all roles, filled in for the principal.
     filters: Vec<(PatternList, Filter)>,
+    /// `None` if no role denies a topic.
+    dead_letters: Option<Arc<DeadLetterSources>>,
 }
 
 impl Rights {
@@ -206,6 +209,7 @@ impl Rights {
         roles: impl IntoIterator<Item = &'a Arc<RoleRights>>,
         principal: &Principal,
         values: &ValueRule,
+        dead_letters: &Arc<DeadLetterSources>,
     ) -> Self {
         let roles = Vec::from_iter(
             roles
@@ -216,7 +220,12 @@ impl Rights {
         let filters =
             rules.filter_map(|rule| Some((rule.topics.clone(), rule.fill_in(principal)?)));
         let filters = filters.collect();
-        Self { roles, filters }
+        let has_denial = roles.iter().any(|role| role.deny.iter().next().is_some());
+        Self {
+            roles,
+            filters,
+            dead_letters: has_denial.then(|| Arc::clone(dead_letters)),
+        }
     }
 
     /// Returns the topics that can be read under a filter, unless they are denied.
@@ -229,7 +238,8 @@ impl Rights {
     pub fn filters(&self, topic: &TopicName) -> impl Iterator<Item = &Filter> {
         let filters = self.filters.iter();
         filters
-            .filter(|(topics, _)| topics.grants_topic(topic) && !self.denies(topic))
+            .filter(|(topics, _)| topics.grants_topic(topic))
+            .filter(|_| !self.denies(topic) && !self.may_hold_denied_records(topic))
             .map(|(_, filter)| filter)
     }
 
@@ -242,7 +252,7 @@ impl Rights {
 
     /// Returns whether all records of a topic can be read.
     pub fn can_read(&self, topic: &TopicName) -> bool {
-        self.allows_topic(|role| &role.read, topic)
+        self.allows_topic(|role| &role.read, topic) && !self.may_hold_denied_records(topic)
     }
 
     /// Returns whether records can be written to a topic.
@@ -379,15 +389,34 @@ impl Rights {
         self.includes(|role| &role.deny, topic.as_str())
     }
 
+    /// Returns whether a topic may hold dead letters that are copies of denied records. Nothing says
+    /// which topics a deleted queue has read, so its dead letters need an entry without `*`.
+    pub(crate) fn may_hold_denied_records(&self, topic: &TopicName) -> bool {
+        let Some(dead_letters) = &self.dead_letters else {
+            return false;
+        };
+        if dead_letters.has(topic) {
+            let mut sources = dead_letters.of(topic).into_iter();
+            return sources.any(|source| self.denies(source));
+        }
+        let is_exact = |it: &Pattern| matches!(it, Pattern::Exact(name) if name == topic.as_str());
+        topic.as_str().ends_with(QueueName::DEAD_LETTER_SUFFIX)
+            && !self.patterns(|role| &role.read).any(is_exact)
+    }
+
     fn includes(&self, list: RoleList, name: &str) -> bool {
         self.roles.iter().any(|role| list(role).includes(name))
     }
 
-    /// Returns the largest limit of all roles. A role without a limit means that there is none.
-    fn most_generous<T: Ord>(&self, limit: impl Fn(&RoleRights) -> Option<T>) -> Option<T> {
-        let limits = self.roles.iter().map(|role| limit(role));
-        let larger = |one: Option<T>, other: Option<T>| Some(one?.max(other?));
-        limits.reduce(larger).flatten()
+    /// Returns the highest limit of the roles that set one.
+    fn most_generous<T: Ord>(
+        &self,
+        limit: impl Fn(&RoleRights) -> Option<RoleLimit<T>>,
+    ) -> Option<T> {
+        match self.roles.iter().filter_map(|role| limit(role)).max()? {
+            RoleLimit::AtMost(most) => Some(most),
+            RoleLimit::Unlimited => None,
+        }
     }
 }
 
@@ -402,7 +431,8 @@ mod tests {
 
     fn rights<const N: usize>(roles: [RoleRights; N]) -> Rights {
         let principal = Principal::named("billing".parse().unwrap());
-        Rights::new(&roles.map(Arc::new), &principal, &ValueRule::default())
+        let values = ValueRule::default();
+        Rights::new(&roles.map(Arc::new), &principal, &values, &Arc::default())
     }
 
     #[test]
@@ -423,18 +453,26 @@ mod tests {
     }
 
     #[test]
-    fn the_most_generous_limit_counts() {
-        let role = |sessions| RoleRights {
-            sessions,
-            ..RoleRights::default()
+    fn the_highest_limit_counts_and_a_role_without_one_changes_nothing() {
+        let limits = |other: &str| {
+            let file = format!(
+                "[principal.p]\nroles = ['team', 'other']\n[role.other]\n{other}\n\
+                 [role.team]\nsessions = 5\nrequests = '50/s'\nproduce = '500/s'"
+            );
+            let rules = crate::Rules::parse(&file).unwrap();
+            let identity = rules.identify_name("p".parse().unwrap());
+            let rights = identity.rights();
+            [
+                rights.max_sessions().map(u64::from),
+                rights.request_rate().map(Rate::per_second),
+                rights.produce_rate().map(Rate::per_second),
+            ]
         };
-        let limit = |roles: [Option<u32>; 3]| rights(roles.map(role)).max_sessions();
-        assert_eq!(limit([Some(2), Some(5), Some(3)]), Some(5));
-        for unlimited in 0..3 {
-            let mut roles = [Some(1); 3];
-            roles[unlimited] = None;
-            assert_eq!(limit(roles), None);
-        }
+        assert_eq!(limits("read = ['shared']"), [5, 50, 500].map(Some));
+        let others = "sessions = 9\nrequests = '1/s'";
+        assert_eq!(limits(others), [9, 50, 500].map(Some));
+        let lifting = "sessions = 'unlimited'\nproduce = 'unlimited'";
+        assert_eq!(limits(lifting), [None, Some(50), None]);
         assert_eq!(Rights::default().max_sessions(), None);
     }
 

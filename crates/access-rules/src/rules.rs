@@ -11,8 +11,8 @@ use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
 use crate::value_rule::ValueRule;
 use crate::{
-    CertificateNames, InvalidMeshHeader, InvalidToken, Issuer, KafkaUser, KeyHash, KeySet,
-    RemoteEnd, Rights, Signing,
+    CertificateNames, DeadLetterSources, InvalidMeshHeader, InvalidToken, Issuer, KafkaUser,
+    KeyHash, KeySet, RemoteEnd, Rights, Signing,
 };
 
 /// Whether a request that the access rules do not allow is refused or only reported.
@@ -42,6 +42,7 @@ pub struct Rules {
     pub(crate) signers: Vec<(Identity, Signing)>,
     pub(crate) issuers: Vec<Issuer>,
     pub(crate) certificates: Vec<CertificateRule>,
+    pub(crate) dead_letters: Arc<DeadLetterSources>,
 }
 
 /// An API key that the access file lists.
@@ -82,6 +83,27 @@ impl Rules {
     /// Returns a short text that differs for different files, to compare the nodes of a cluster.
     pub fn fingerprint(&self) -> &str {
         &self.fingerprint
+    }
+
+    /// Returns these rules for a cluster whose queues write these dead letters.
+    #[must_use]
+    pub fn with_dead_letters(&self, sources: DeadLetterSources) -> Self {
+        let source = Self {
+            dead_letters: Arc::new(sources),
+            ..self.clone()
+        };
+        let mut rules = source.clone();
+        let of_keys = rules.keys.values_mut().map(|entry| &mut entry.identity);
+        let of_signers = rules.signers.iter_mut().map(|(identity, _)| identity);
+        for identity in of_keys.chain(of_signers) {
+            *identity = source.identify(identity.principal().clone());
+        }
+        rules
+    }
+
+    /// Returns whether a role denies a topic. Only then do the dead letters matter.
+    pub fn has_denials(&self) -> bool {
+        self.roles.values().any(|role| !role.deny.is_empty())
     }
 
     /// Returns how to log in to Kafka as this user; `None` if the file does not define it.
@@ -219,7 +241,7 @@ impl Rules {
         let mut roles = Vec::from_iter(self.roles_of(&principal).map(|(_, rights)| rights));
         let of_acls = login_user.as_ref().and_then(|_| role_of_acls(&roles));
         roles.extend(of_acls);
-        let rights = Rights::new(roles, &principal, &self.value_rule);
+        let rights = Rights::new(roles, &principal, &self.value_rule, &self.dead_letters);
         Identity {
             rights: Arc::new(rights),
             principal: Arc::new(principal),

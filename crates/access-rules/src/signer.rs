@@ -37,7 +37,8 @@ pub struct Signing {
     pub scheme: SignatureScheme,
     pub secret_file: PathBuf,
     /// The query with which its bodies become records, in place of what the signature does not cover.
-    pub query: Option<String>,
+    /// It is empty if the file has none.
+    pub query: String,
 }
 
 impl Rules {

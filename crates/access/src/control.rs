@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::Registry;
 use sluice_access_rules::{
-    Caller, CertificateNames, CredentialKind, Grant, IdentifiedSender, Identity, InvalidMeshHeader,
-    InvalidToken, KeyHash, Mode, Rules, SealingKeys, TicketKeys, Validity,
+    Caller, CertificateNames, CredentialKind, DeadLetterSources, Grant, IdentifiedSender, Identity,
+    InvalidMeshHeader, InvalidToken, KeyHash, Mode, Rules, SealingKeys, TicketKeys, Validity,
 };
 use sluice_config::{ClusterSettings, Config};
 use sluice_kafka::{KafkaCredentials, KafkaUsers};
@@ -33,6 +34,8 @@ pub struct AccessControl {
     /// `None` without access control: everybody can do everything.
     rules: watch::Sender<Option<Arc<Rules>>>,
     pub(crate) tokens: Arc<TokenVerifier>,
+    /// Its lock is held while rules are put in force, so that they never get outdated sources.
+    dead_letters: Arc<Mutex<DeadLetterSources>>,
     ticket_keys: Arc<TicketKeys>,
     /// `None` unless `access.kafka_logins` is set.
     pub logins: Option<Arc<KafkaLogins>>,
@@ -114,6 +117,7 @@ impl AccessControl {
         Self {
             rules: watch::Sender::new(None),
             tokens: Arc::default(),
+            dead_letters: Arc::default(),
             ticket_keys: Arc::new(ticket_keys),
             logins: None,
             kafka_users: Arc::default(),
@@ -154,6 +158,26 @@ impl AccessControl {
     pub(crate) fn set_rules(&self, rules: Arc<Rules>) {
         self.tokens.set_issuers(rules.issuers());
         self.audit.record_rules(&rules);
+        let sources = self.dead_letters.lock();
+        self.publish(rules, &sources);
+    }
+
+    /// Lets each `deny` of the rules also cover these dead letters.
+    pub fn set_dead_letters(&self, sources: DeadLetterSources) {
+        let mut known = self.dead_letters.lock();
+        if *known == sources {
+            return;
+        }
+        *known = sources;
+        if let Some(rules) = self.rules().filter(|rules| rules.has_denials()) {
+            self.publish(rules, &known);
+        }
+    }
+
+    fn publish(&self, mut rules: Arc<Rules>, sources: &DeadLetterSources) {
+        if rules.has_denials() {
+            rules = Arc::new(rules.with_dead_letters(sources.clone()));
+        }
         self.rules.send_replace(Some(rules));
     }
 

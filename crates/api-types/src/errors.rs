@@ -183,7 +183,9 @@ pub fn must_be(expected: impl Display, given: &Value) -> String {
 fn display_value(value: &Value) -> String {
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
-        Value::String(text) if text.chars().count() <= 64 => value.to_string(),
+        Value::String(text) if text.chars().count() <= 64 => {
+            Value::from(sluice_types::hide_url_credentials(text)).to_string()
+        }
         Value::String(_) | Value::Array(_) | Value::Object(_) => json_type(value).to_owned(),
     }
 }

@@ -147,7 +147,7 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
     let listed: EventList = client.fetch(request).await?;
     let events = Vec::from_iter(listed.events.into_iter().map(Arc::unwrap_or_clone));
     let members = group.members.as_deref().unwrap_or_default();
-    if group.partitions.is_empty() && members.is_empty() && events.is_empty() {
+    if group.partitions.is_empty() && members.is_empty() && events.is_empty() && !group.partial {
         let message = format!("The group {id} has no members and no offsets.");
         return Err(Failure::new(EXIT_REFUSED, message));
     }
@@ -167,6 +167,9 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
         .text("PARTITIONS", |member| &member.assignment)
         .render_unless_empty();
     let mut tables = vec![partitions, members, timeline(&events)];
+    if group.partial {
+        tables.push("The group has members or offsets that you may not see.\n".to_owned());
+    }
     tables.retain(|table| !table.is_empty());
     let query = AlertQuery {
         group_id: Some(Text(id.to_owned())),

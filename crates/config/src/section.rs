@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use sluice_types::hide_url_credentials;
+
 use crate::error::ConfigError;
 use crate::key::{KeyDefault, Kind};
 use crate::raw::{Env, RawConfig, RawValue};
@@ -150,7 +152,7 @@ impl SectionParser<'_> {
         if parsed.is_none() {
             self.errors.push(ConfigError {
                 key: entry.name.clone(),
-                value: (!kind.is_secret).then(|| entry.value.to_string()),
+                value: (!kind.is_secret).then(|| hide_url_credentials(&entry.value.to_string())),
                 allowed: format!("must be {}", kind.allowed),
             });
         }

@@ -59,6 +59,12 @@ pub fn alert_in_place_of_hiding(alerts: &[Alert]) -> Option<Alert> {
     Some(info(AlertKind::NotMeasured, detail).with_severity(severity.max(Severity::Warning)))
 }
 
+/// Returns an alert that stands for those that a team may not see, and says nothing about them.
+pub fn alert_in_place_of_hidden() -> Alert {
+    let detail = "Some alerts may be missing: they are about sessions that your roles or Kafka's ACLs do not show you.";
+    warning(AlertKind::NotMeasured, detail)
+}
+
 /// Combines the responses of all nodes to a [`AlertsQuery`], the most serious first. A node
 /// without a response is an alert too.
 pub fn alerts_of_cluster(

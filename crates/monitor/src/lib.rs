@@ -61,7 +61,9 @@ mod snapshot;
 mod throttling;
 mod workers;
 
-pub use alerts::{AlertsQuery, alert_in_place_of_hiding, alerts_of_cluster};
+pub use alerts::{
+    AlertsQuery, alert_in_place_of_hidden, alert_in_place_of_hiding, alerts_of_cluster,
+};
 pub use backlogs::Backlog;
 pub use clients::SessionClients;
 pub use events::EventLog;

@@ -243,7 +243,7 @@ fn of_state(snapshot: &NodeSnapshot, time: Timestamp) -> Vec<Alert> {
         }
     }
     for owner in &snapshot.rejected_kafka_credentials {
-        let detail = format!("The files with the credentials of {owner} cannot be used.");
+        let detail = format!("The credentials of {owner} cannot be read, or Kafka refuses them.");
         found.push(warning(AlertKind::KafkaCredentialsRejected, detail));
     }
     for (owner, expiry) in &snapshot.kafka_certificate_expiry {

@@ -8,6 +8,9 @@
 //! ```
 //! Only Kafka can tell a half-written password from a whole one, or whether it trusts a certificate
 //! yet. So a login is the one test for all files.
+//!
+//! A user's password can also change in Kafka while its file stays the same. So the credentials of users
+//! are tested once a minute even without a change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +23,7 @@ use prometheus::{IntGaugeVec, Opts, Registry};
 use sluice_access::{KafkaUserFiles, KafkaUserStatus};
 use sluice_access_rules::certificate_expiries;
 use sluice_kafka::client::{AccountLogin, KafkaLogin};
-use sluice_kafka::{Kafka, KafkaCredentials, NodeCredentials};
+use sluice_kafka::{Error, Kafka, KafkaCredentials, NodeCredentials};
 use sluice_types::{KafkaUserName, Timestamp};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -28,6 +31,8 @@ use tokio::time::sleep;
 /// The time between two checks, as for the access file and the certificates of the ports. The files
 /// are read and compared, because Kubernetes replaces them by changing a link beside them.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// After how many checks the unchanged credentials of users are tested again.
+const CHECKS_PER_RETEST: u64 = 12;
 /// A refused login takes seconds, and holds a thread that requests need too.
 const MAX_CONCURRENT_LOGINS: usize = 8;
 
@@ -129,12 +134,13 @@ impl KafkaCredentialsWatch {
 
     /// Checks the files until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        loop {
+        for check in 0_u64.. {
+            let retests_all = check % CHECKS_PER_RETEST == 0;
             let mut results = BTreeMap::new();
             // First, because the logins of users may need its new CAs.
             results.insert(CredentialOwner::Node, self.renew_node().await);
             let users = self.users.statuses().into_iter();
-            let renewals = users.map(|(user, status)| self.renew_user_with_owner(user, status));
+            let renewals = users.map(|(user, status)| self.check_user(user, status, retests_all));
             let renewals = futures::stream::iter(Vec::from_iter(renewals));
             let renewing = renewals.buffer_unordered(MAX_CONCURRENT_LOGINS);
             results.extend(renewing.collect::<Vec<_>>().await);
@@ -165,37 +171,63 @@ impl KafkaCredentialsWatch {
         Ok(())
     }
 
-    async fn renew_user_with_owner(
+    async fn check_user(
         &self,
         user: KafkaUserName,
         status: KafkaUserStatus,
+        retests_all: bool,
     ) -> (CredentialOwner, Result<(), String>) {
-        let result = self.renew_user(&user, status).await;
-        (CredentialOwner::User(user), result)
+        let owner = CredentialOwner::User(user.clone());
+        let has_failed = self.report.lock().faults.contains_key(&owner);
+        let result = match status.in_files {
+            Err(error) => Err(error),
+            Ok(changed) if status.in_use.as_ref() != Some(&changed) => {
+                self.renew_user(&user, changed).await
+            }
+            Ok(in_use) if retests_all || has_failed => self.retest_user(&user, in_use).await,
+            Ok(_) => Ok(()),
+        };
+        (owner, result)
     }
 
     async fn renew_user(
         &self,
         user: &KafkaUserName,
-        status: KafkaUserStatus,
+        in_files: Arc<KafkaCredentials>,
     ) -> Result<(), String> {
-        let in_files = status.in_files?;
-        if status.in_use.as_ref() == Some(&in_files) {
-            return Ok(());
-        }
-        let accounts = &self.kafka.accounts;
-        let login = AccountLogin {
-            user: Some(KafkaLogin {
-                user: user.clone(),
-                credentials: Arc::clone(&in_files),
-            }),
-            ..accounts.own().login()
-        };
-        let trying = accounts.try_login(login);
+        let trying = self.try_user(user, Arc::clone(&in_files));
         trying.await.map_err(|error| error.to_string())?;
         self.users.accept(user, in_files);
         log_renewal(&CredentialOwner::User(user.clone()));
         Ok(())
+    }
+
+    /// Fails only if Kafka refuses the credentials. An outage has its own alerts.
+    async fn retest_user(
+        &self,
+        user: &KafkaUserName,
+        in_use: Arc<KafkaCredentials>,
+    ) -> Result<(), String> {
+        match self.try_user(user, in_use).await {
+            Err(error @ Error::AccessDenied(_)) => Err(error.to_string()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn try_user(
+        &self,
+        user: &KafkaUserName,
+        credentials: Arc<KafkaCredentials>,
+    ) -> Result<(), Error> {
+        let accounts = &self.kafka.accounts;
+        let login = AccountLogin {
+            user: Some(KafkaLogin {
+                user: user.clone(),
+                credentials,
+            }),
+            ..accounts.own().login()
+        };
+        accounts.try_login(login).await
     }
 
     fn report_results(&self, results: BTreeMap<CredentialOwner, Result<(), String>>) {

@@ -14,6 +14,7 @@
 //! transaction_recovery           here       ends the open transactions of dead nodes
 //! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
 //! push                           here       sends the messages of queues to their URLs
+//! dead_letters                   here       tells the access rules where queues write dead letters
 //! rate_limits                    here       asks the other nodes what principals use of their limits
 //! count_peers                    here       reads `cluster.peers` again, for the monitor
 //! watchdog                       here       notices threads that are blocked
@@ -32,6 +33,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use sluice_access_rules::DeadLetterSources;
 use sluice_cluster::peers::Peers;
 use sluice_cluster::{ClusterClock, FatalError, RaftMembership};
 use sluice_runtime::Deadline;
@@ -70,6 +72,7 @@ impl Services {
                 tokio::time::sleep(Duration::from_secs(30)).await;
             }
         });
+        tasks.spawn("dead_letters", self.follow_dead_letters());
         let ownership = self.ownership.clone();
         self.member.join_cluster(tasks, contacts, move || {
             let ownership = ownership.clone();
@@ -113,6 +116,21 @@ impl Services {
         tasks.spawn_restarting("monitor", move || monitor.clone().run(others.clone()));
         let usage = self.usage.clone();
         tasks.spawn_restarting("usage", move || usage.clone().run());
+    }
+
+    /// Keeps the access rules up to date with the queues, so that a `deny` covers their dead letters.
+    fn follow_dead_letters(&self) -> impl Future<Output = ()> + use<> {
+        let registry = self.member.registry();
+        let access = self.access.clone();
+        async move {
+            let mut changes = registry.watch_queues();
+            loop {
+                let queues = registry.queues();
+                let specs = queues.iter().map(|(_, spec)| spec.as_ref());
+                access.set_dead_letters(DeadLetterSources::of_queues(specs));
+                changes.changed().await;
+            }
+        }
     }
 
     fn watch_health(&self, bootstrap: String) {

@@ -67,5 +67,5 @@ pub use spec::{
     ProtobufNames, RestInstance, RestServer, SessionOptions, SessionSpec, TopicSelector,
 };
 pub use start_override::{OffsetAndMetadata, OverrideSource, StartOverride};
-pub use text::counted;
+pub use text::{counted, hide_url_credentials};
 pub use topic::{InvalidTopic, Partition, TopicId, TopicName, TopicPartition};

@@ -164,7 +164,7 @@ pub(crate) fn run_access(command: &AccessCommand) -> Result<ExitCode, ExitCode> 
 
 /// Checks what a node would notice only when a webhook arrives, and prints the warnings.
 fn check(file: &Path, rules: &Rules) -> ExitCode {
-    let mut warnings = rules.warnings();
+    let mut warnings = Vec::new();
     let mut mistakes = Vec::new();
     for (identity, signing) in rules.signers() {
         let name = &identity.principal().name;
@@ -176,12 +176,6 @@ fn check(file: &Path, rules: &Rules) -> ExitCode {
                 &mut warnings
             };
             found.push(format!("principal.{name}.secret_file: {error}"));
-        }
-        if signing.query.is_none() {
-            warnings.push(format!(
-                "principal.{name} has no query, so whoever repeats one of its requests can choose \
-                 the record's key and headers. Set query, if only to \"\""
-            ));
         }
     }
     for warning in &warnings {
@@ -323,14 +317,22 @@ fn reason(
             let section = section_header("role", role.as_str());
             format!("in part: {name} may {right} only under a filter, by {section} read_where")
         }
+        Explanation::DeadLetters(entry) => {
+            let line = line(entry.line_in(text));
+            format!(
+                "in part: {name} may {right}, by {entry}{line}, but only while it holds the dead \
+                 letters of a queue that reads no denied topic"
+            )
+        }
         Explanation::NotAllowed => {
-            let remedy = remedy(&rules.role_names(principal), name, right);
+            let remedy = remedy(&rules.exclusive_roles(name), name, right);
             format!("no: {name} may not {right}. To allow it, {remedy}")
         }
     }
 }
 
-/// Says what to write into the access file to allow something.
+/// Says what to write into the access file to allow something to one principal. `roles` are those that
+/// nobody else has.
 fn remedy(roles: &[RoleName], name: &PrincipalName, right: &Right) -> String {
     let (key, value) = right.file_entry();
     let value = Value::from(value);
@@ -369,6 +371,15 @@ roles = ["billing"]
 [role.billing]
 read = ["payments.*"]
 deny = ["payments.cards"]
+
+[principal.shop]
+roles = ["team"]
+
+[principal.search]
+roles = ["team"]
+
+[role.team]
+read = ["public.*"]
 "#;
 
     fn words(text: &str) -> Vec<String> {
@@ -411,6 +422,16 @@ deny = ["payments.cards"]
             responses("corp/alice", "write orders"),
             [
                 r#"no: corp/alice may not write to topic orders. To allow it, define a role, [role.NAME] with write = ["orders"], and add it to the roles of [principal."corp/alice"]"#
+            ]
+        );
+    }
+
+    #[test]
+    fn the_advice_changes_no_role_that_others_have() {
+        assert_eq!(
+            responses("shop", "read orders"),
+            [
+                r#"no: shop may not read topic orders. To allow it, define a role, [role.NAME] with read = ["orders"], and add it to the roles of [principal.shop]"#
             ]
         );
     }

@@ -322,6 +322,37 @@ async fn registering_and_looking_up_need_their_rights() {
 
     let id = look_up(&owner, &subject).await.expect(200)["id"].to_string();
     look_up(&auditor, &id).await.expect(200);
+
+    // The schema is the own one of `topic`, and that of another team for `other`.
+    let other = create_topic("shop").await;
+    for (schema, missing) in [(&subject, subject.as_str()), (&id, "*")] {
+        let query = [("value_format", "protobuf"), ("value_schema", schema)];
+        let records = json!({"records": [{"value": {}}]});
+        writer.produce(&topic, &query, &records).await.expect(200);
+        let one = json!({"topic": other, "value": {}, "value_format": "protobuf", "value_schema": schema});
+        let transaction = format!("/api/transactions?value_format=protobuf&value_schema={schema}");
+        let several = json!({"records": [{"topic": other, "value": {}}]});
+        for refused in [
+            writer.produce(&other, &query, &records).await,
+            writer.call(Method::POST, "/produce", one).await,
+            writer.call(Method::POST, &transaction, several).await,
+        ] {
+            let refused = refused.expect_problem(403, "access_denied");
+            assert_eq!(refused["missing"], json!([{"view_schemas": missing}]));
+        }
+    }
+    let query = [("value_format", "protobuf"), ("value_schema", &subject)];
+    let records = json!({"records": [{"value": {}}]});
+    owner.produce(&other, &query, records).await.expect(200);
+    let reference = json!({"name": "money.proto", "subject": "billing-money", "version": 1});
+    let referring = json!({"schema": ORDER, "references": [reference]});
+    let refused = register(&owner, &other, &query[..1], referring, json!({})).await;
+    let refused = refused.expect_problem(403, "access_denied");
+    assert_eq!(
+        refused["missing"],
+        json!([{"view_schemas": "billing-money"}])
+    );
+
     for (client, query) in [(&writer, &subject), (&owner, &id)] {
         look_up(client, query)
             .await

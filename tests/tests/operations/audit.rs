@@ -106,6 +106,13 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
     let deleted = client(BILLING, 2).delete(&id).await;
     expected.push((2, deleted.expect(204), "delete", "ok"));
 
+    let hash = sluice_access_rules::KeyHash::of(access.key(SHOP)).to_string();
+    eventually(DEADLINE, "a line says which key was used", async || {
+        let has_key = |line: &Value| line["principal"] == SHOP && line["key_hash"] == hash[..19];
+        lines(&cluster.nodes()[0]).iter().any(has_key)
+    })
+    .await;
+
     let logs = eventually(DEADLINE, "everything is written", async || {
         let logs: Vec<Vec<Value>> = cluster.nodes().iter().map(lines).collect();
         let all = logs.concat();

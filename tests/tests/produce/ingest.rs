@@ -367,9 +367,6 @@ async fn a_repeated_signed_request_cannot_change_the_record_if_the_file_has_the_
     access.replace_rules(&rules("")).unwrap();
     assert!(matches!(check().await, (Some(64), text) if text.contains("16 characters")));
     std::fs::write(&secret_file, SECRET).unwrap();
-    let without_query = rules("").replace("query = ''", "");
-    access.replace_rules(&without_query).unwrap();
-    assert!(matches!(check().await, (Some(0), text) if text.contains("has no query")));
     access.replace_rules(&rules("key_pointer=/user")).unwrap();
     assert_eq!(check().await, (Some(0), String::new()));
 
@@ -442,15 +439,18 @@ async fn a_signature_stands_in_for_a_key_but_only_to_ingest() {
     assert!(refusal.contains(r#""limit":4194304"#), "{refusal}");
     let compressed = gzip("first");
     let signature = sign(SECRET, &compressed);
-    let headers = [(SIGNATURE, &*signature), GZIP];
+    let unsigned = ("ce-specversion", "1.0");
+    let headers = [(SIGNATURE, &*signature), GZIP, unsigned];
     ingest(&client, &topic, "", &headers, compressed.clone())
         .await
         .expect(200);
     let other_topic = ingest(&client, "orders", "", &headers, compressed).await;
     other_topic.expect_problem(401, "unauthorized");
     for query in [
+        // The file has no `query`, which means no parameters.
+        "key=chosen",
+        "header=origin=chosen",
         "copy_header=X-Hub-Signature-256",
-        "key_header=X-Hub-Signature-256",
     ] {
         send(SECRET, query, b"x")
             .await
@@ -472,6 +472,8 @@ async fn a_signature_stands_in_for_a_key_but_only_to_ingest() {
 
     let next = "the secret after the first";
     std::fs::write(&secret_file, next).unwrap();
+    let splitting = format!("{rules}\nquery = 'split=lines'");
+    access.replace_rules(&splitting).unwrap();
     eventually(DEADLINE, "the new secret is accepted", async || {
         send(next, "split=lines", b"").await.status() == Some(200)
     })

@@ -81,6 +81,6 @@ fn signing(principal: &mut TableReader<'_>) -> Option<Signing> {
     Some(Signing {
         scheme: scheme?,
         secret_file: secret_file?,
-        query,
+        query: query.unwrap_or_default(),
     })
 }

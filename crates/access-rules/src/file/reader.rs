@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::fmt::Display;
 use std::str::FromStr;
 
+use sluice_types::hide_url_credentials;
 use toml::{Table, Value};
 
 use super::Mistake;
@@ -231,6 +232,6 @@ fn not_value(key: &str, value: &Value) -> String {
     if SECRET_KEYS.contains(&key) {
         String::new()
     } else {
-        format!(", not {value}")
+        format!(", not {}", hide_url_credentials(&value.to_string()))
     }
 }

@@ -7,6 +7,7 @@ use super::reader::TableReader;
 use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
+use crate::role_limit::{RoleLimit, UNLIMITED};
 use crate::template::Template;
 
 /// Reads a role's limits and its rights, such as the topics that it may read.
@@ -32,7 +33,7 @@ pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
         admin: role.value("admin", "\"metrics\", \"read\" or \"write\"", |value| {
             AdminRight::from_name(value.as_str()?)
         }),
-        sessions: role.value("sessions", "a number from 1", positive),
+        sessions: count_limit(&mut role, "sessions"),
         requests: role.text("requests"),
         produce: role.text("produce"),
         kafka_user: role.text("kafka"),
@@ -78,6 +79,17 @@ fn filter_rule(mut rule: TableReader<'_>) -> FilterRule {
 
 fn patterns(role: &mut TableReader<'_>, key: &'static str) -> PatternList {
     PatternList::new(role.list(key))
+}
+
+fn count_limit(role: &mut TableReader<'_>, key: &'static str) -> Option<RoleLimit<u32>> {
+    role.value(
+        key,
+        "a number from 1, or \"unlimited\"",
+        |value| match value.as_str() {
+            Some(UNLIMITED) => Some(RoleLimit::Unlimited),
+            _ => positive(value).map(RoleLimit::AtMost),
+        },
+    )
 }
 
 fn positive(value: &Value) -> Option<u32> {

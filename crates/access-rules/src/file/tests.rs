@@ -441,3 +441,10 @@ fn a_signature_needs_a_scheme_a_file_and_one_principal() {
         assert!(!reported.contains("hunter2"), "{reported}");
     }
 }
+
+#[test]
+fn a_mistake_does_not_show_the_password_of_a_url() {
+    let file = "[issuer.corp]\nurl = 'https://al:hunter2@id.example.com'\naudience = 'sluice'";
+    let mistakes = Rules::parse(file).unwrap_err().to_string();
+    assert!(mistakes.contains("https://…@id.example.com"), "{mistakes}");
+}

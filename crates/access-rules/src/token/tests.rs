@@ -94,6 +94,17 @@ fn a_token_names_its_principal_and_roles() {
 }
 
 #[test]
+fn a_token_with_a_critical_extension_is_refused() {
+    let signer = Signer::new();
+    let keys = key_set(&[signer.jwk("one")]);
+    for crit in [json!(["unknown"]), json!(["b64"]), json!([])] {
+        let header = json!({"alg": "ES256", "kid": "one", "crit": crit, "unknown": "yes"});
+        let checked = check(&signer.token(&header, &claims()), &keys);
+        assert_eq!(checked, Err(InvalidToken::CriticalHeader), "{crit}");
+    }
+}
+
+#[test]
 fn issuer_audience_and_end_are_required_and_compared() {
     let signer = Signer::new();
     let keys = key_set(&[signer.jwk("one")]);

@@ -28,6 +28,9 @@ pub enum InvalidToken {
     /// The token's signing key is not among the known keys of its issuer. It may be a new key.
     #[error("the issuer of the token has no key with this id and algorithm")]
     UnknownKey,
+    /// The header lists extensions that must be understood (RFC 7515, section 4.1.11). None is supported.
+    #[error("the token has the header crit, which names extensions that are not supported")]
+    CriticalHeader,
     /// The signature or the issuer is wrong.
     #[error("the token is refused: {0}")]
     Refused(jsonwebtoken::errors::Error),
@@ -75,6 +78,9 @@ pub(crate) fn verify(
 ) -> Result<VerifiedToken, InvalidToken> {
     use_ring();
     let header = decode_header(token).map_err(|_| InvalidToken::Malformed)?;
+    if header.crit.is_some() {
+        return Err(InvalidToken::CriticalHeader);
+    }
     let key = keys.find(&header).ok_or(InvalidToken::UnknownKey)?;
     let mut validation = Validation::new(header.alg);
     // Claims are compared only if they are there, so they are also required.

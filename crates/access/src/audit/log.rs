@@ -128,6 +128,7 @@ impl AuditLog {
             operation: Operation {
                 principal: principal.map(|principal| principal.name.clone()),
                 credential: None,
+                key_hash: None,
                 action: AuditedAction::EndSession,
                 topics: needed_rights(&session.spec, &session.mode)
                     .read
@@ -244,6 +245,7 @@ mod tests {
             operation: Operation {
                 principal: Some(principal),
                 credential: Some(CredentialKind::ApiKey),
+                key_hash: None,
                 action,
                 topics: RequestedTopics::from_iter([&"orders".parse().unwrap()]),
                 group: None,

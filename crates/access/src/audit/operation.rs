@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde::Serialize;
-use sluice_access_rules::CredentialKind;
+use sluice_access_rules::{CredentialKind, KeyHash};
 use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName, Right, TopicName};
 
 /// The maximum number of topics that a line lists.
@@ -69,6 +69,12 @@ pub struct Operation {
     /// The kind of credential with which the principal has authenticated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credential: Option<CredentialKind>,
+    /// Which of its API keys the principal has used.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "serialize_key"
+    )]
+    pub key_hash: Option<KeyHash>,
     pub action: AuditedAction,
     #[serde(flatten)]
     pub topics: RequestedTopics,
@@ -89,6 +95,14 @@ pub struct Operation {
     /// The limits that the request exceeds, by their names in the access file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exceeded: Vec<&'static str>,
+}
+
+#[allow(clippy::ref_option, reason = "serde passes a reference")]
+fn serialize_key<S: serde::Serializer>(
+    hash: &Option<KeyHash>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    hash.map(|hash| hash.abbreviated()).serialize(serializer)
 }
 
 fn serialize_rights<S: serde::Serializer>(

@@ -92,6 +92,7 @@ mod tests {
         Operation {
             principal: Some(principal.parse().unwrap()),
             credential: None,
+            key_hash: None,
             action,
             topics: RequestedTopics::from_iter([&topic.parse().unwrap()]),
             group: None,

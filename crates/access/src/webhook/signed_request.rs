@@ -50,11 +50,9 @@ impl AccessControl {
         let name = caller.sharing_principal().filter(|_| is_signed)?;
         let rules = self.rules()?;
         let mut signers = rules.signers().iter();
-        match signers.find(|(identity, _)| identity.principal().name == *name) {
-            Some((_, signing)) => signing.query.clone(),
-            // The principal has just been removed from the file.
-            None => Some(String::new()),
-        }
+        let signer = signers.find(|(identity, _)| identity.principal().name == *name);
+        // Without one, the principal has just been removed from the file.
+        Some(signer.map_or_else(String::new, |(_, signing)| signing.query.clone()))
     }
 
     /// Returns the names of the headers whose signature can stand in for a key to write to this

@@ -74,6 +74,9 @@ pub struct GroupDescription {
     #[schema(required)]
     pub members: Option<Vec<GroupMember>>,
     pub partitions: Vec<GroupPartition>,
+    /// `true` if members or topics are left out, because you may not see them. Otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// A member of a consumer group.

@@ -56,7 +56,8 @@ async fn list(
         let group = alert.group_id.as_ref().map(GroupId::as_str);
         let queue = alert.queue.as_ref().map(QueueName::as_str);
         let is_of_group = is_selected(query.group_id.as_ref(), group.or(queue));
-        alert.kind.hides_others() || (is_of_group && is_selected(query.queue.as_ref(), queue))
+        let hides_others = alert.kind.hides_others() && group.is_none();
+        hides_others || (is_of_group && is_selected(query.queue.as_ref(), queue))
     });
     let total = alerts.len();
     alerts.truncate(query.limit.get());

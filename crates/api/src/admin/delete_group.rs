@@ -54,7 +54,7 @@ async fn delete(
     request: &RequestContext,
     DeletedGroup(id): DeletedGroup,
 ) -> Result<Reply, Problem> {
-    let scope = Scope::of(request)?;
+    let scope = Scope::with_acls(request).await?;
     let admin = request.admin();
     let described = admin.describe_groups(vec![id.clone()]).await?;
     refuse_used(request.state(), &id).await?;

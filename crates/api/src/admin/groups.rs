@@ -119,7 +119,8 @@ operation! {
     /// It has the topics that its members read, and those of its sessions in the last 6 hours;
     /// failing these, those with its offsets. A group that does not exist has no members and no partitions.
     ///
-    /// On the client port, it needs the right for the group, and leaves out the topics that you may not read.
+    /// On the client port, it needs the right for the group, and leaves out the topics and members that
+    /// you may not see. It then has `partial`.
     DESCRIBE: GET "/api/groups/{group}" => serve_scoped(describe),
     access: AdminOrPrincipals(Read),
     errors: &[KAFKA_ERRORS, &[PartitionUnavailable]],
@@ -185,7 +186,10 @@ async fn describe(
             assignment: member.partitions,
         })
     };
+    let member_count = members.as_ref().map(Vec::len);
     let members = members.map(|members| Vec::from_iter(members.into_iter().filter_map(describe)));
+    let hides_members = members.as_ref().map(Vec::len) != member_count;
+    let mut is_partial = hides_members || !scope.sees_whole_group(&id);
     for member in members.iter().flatten() {
         reading.subscribed = true;
         let topics = member.assignment.topics().keys();
@@ -193,6 +197,7 @@ async fn describe(
     }
     if reading.topics.is_empty() {
         reading.topics = monitor.committed_topics(&id, &reading).await?;
+        is_partial |= !reading.topics.iter().all(|topic| scope.sees_topic(topic));
         reading.topics.retain(|topic| scope.sees_topic(topic));
     }
     let partitions = monitor.group_partitions(&id, &reading).await?;
@@ -200,5 +205,6 @@ async fn describe(
         group_id: ApiGroupId(id),
         members,
         partitions,
+        partial: is_partial,
     })
 }

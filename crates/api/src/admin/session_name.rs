@@ -21,8 +21,8 @@ pub(super) struct SessionName(#[allow(dead_code, reason = "only for the schema")
 ///
 /// # Errors
 /// 404 if no session can have the id, and 422 if it is the name of several sessions.
-pub(super) fn find_named(request: &RequestContext) -> Result<ConsumerId, Problem> {
-    let scope = Scope::of(request)?;
+pub(super) async fn find_named(request: &RequestContext) -> Result<ConsumerId, Problem> {
+    let scope = Scope::with_acls(request).await?;
     let text = percent_decode_str(request.path_param("id")).decode_utf8_lossy();
     let as_sent: ConsumerId = text.parse().map_err(|_| Error::ConsumerNotFound)?;
     let id = resolve(request.state(), &scope, as_sent, &text)?;

@@ -206,7 +206,7 @@ struct AnySession(ConsumerId);
 impl Input for AnySession {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.check_no_query()?;
-        find_named(request).map(Self)
+        find_named(request).await.map(Self)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -266,7 +266,8 @@ operation! {
 
 async fn end(request: &mut RequestContext) -> Result<Reply, Problem> {
     let AnySession(id) = AnySession::parse(request).await?;
-    let session = Scope::of(request)?.session_to_end(id).await?;
+    let scope = Scope::with_acls(request).await?;
+    let session = scope.session_to_end(id).await?;
     let operator = request.caller().principal().map(|it| it.name.clone());
     delete(request, session, DeleteReason::Operator(operator)).await
 }

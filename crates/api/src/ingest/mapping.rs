@@ -142,7 +142,7 @@ pub(super) struct Mapping {
 /// # Errors
 /// What is wrong with its parameters.
 pub fn check_ingest_query(signing: &Signing) -> Result<(), String> {
-    let query = signing.query.as_deref();
+    let query = Some(signing.query.as_str());
     let signatures = signature_headers(signing.scheme);
     let parsed = Mapping::parse(
         "",
@@ -189,7 +189,7 @@ impl Mapping {
         if !query.is_empty() && fixed_query.is_some_and(|fixed| fixed != query) {
             errors.add(
                 "query",
-                "must be left out, because the access file has this sender's query",
+                "must be left out, because a signature does not cover it: set this sender's query in the access file",
             );
         }
         let query = fixed_query.unwrap_or(query);

@@ -18,7 +18,7 @@ use sluice_queues::{SharedClock, add_delay_header};
 use crate::prelude::*;
 use crate::produce::body::apply_tombstone;
 use crate::produce::schema_choice::{
-    FORMAT_RULES, SCHEMA_FORMATS, choose_schema, require_schema_format,
+    FORMAT_RULES, SCHEMA_FORMATS, check_chosen_schemas, choose_schema, require_schema_format,
 };
 
 operation! {
@@ -156,6 +156,7 @@ async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, P
     let topic = input.message.topic.clone();
     let producers = request.producers(&topic)?;
     let message = input.message;
+    check_chosen_schemas(request.caller(), request.state(), &message, deadline).await?;
     let body = input.buffered_bytes;
     let delivery = producers.enqueue(message, body, deadline);
     match delivery.await?.outcomes(deadline).await.first() {

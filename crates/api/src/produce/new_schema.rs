@@ -6,6 +6,7 @@ use sluice_formats::{RegistrationError, SchemaDefinition, SchemaRef, needs_schem
 use sluice_http::input::json::error_reason;
 use sluice_kafka::{Error, ProduceRequest};
 
+use super::schema_choice::{is_own_subject, subject_right};
 use crate::prelude::*;
 
 /// The members of the body, for the keys and for the values.
@@ -85,6 +86,12 @@ impl NewSchemas {
         request: &RequestContext,
         records: &mut ProduceRequest,
     ) -> Result<(), Problem> {
+        let schemas = self.0.iter().flatten();
+        for reference in schemas.flat_map(|(_, schema)| &schema.references) {
+            if !is_own_subject(&records.topic, &reference.subject) {
+                request.caller().check(&subject_right(&reference.subject))?;
+            }
+        }
         let parts = [
             (records.key_format, &mut records.key_schema),
             (Some(records.value_format), &mut records.value_schema),

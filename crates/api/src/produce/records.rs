@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::body::parse;
 use super::new_schema::NewSchemas;
-use super::schema_choice::{choose_schema, require_schema_format};
+use super::schema_choice::{check_chosen_schemas, choose_schema, require_schema_format};
 use crate::prelude::*;
 
 const WAIT_FOR_LEADER: &str = "x-wait-for-leader";
@@ -136,6 +136,7 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let producers = request.producers(&topic)?;
     let mut records = input.records;
     let body = input.buffered_bytes;
+    check_chosen_schemas(request.caller(), state, &records, deadline).await?;
     input.new_schemas.register(request, &mut records).await?;
     let record_count = records.records.len();
     let async_request = if records.is_async {

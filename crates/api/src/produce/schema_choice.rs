@@ -1,6 +1,12 @@
 //! Checks the fields with which a request chooses the schemas of its records.
+//!
+//! The errors of a write reveal the fields of its schema, and its records reveal the defaults. So the
+//! right to write covers only the topic's own subjects, and any other needs `view_schemas`.
 
-use sluice_formats::SchemaChoice;
+use sluice_access_rules::Caller;
+use sluice_formats::{CachedSchemaRegistry, SchemaChoice, SchemaError, SchemaId, SchemaRef};
+use sluice_kafka::{Error, ProduceRequest};
+use sluice_runtime::Deadline;
 
 use crate::prelude::*;
 
@@ -24,6 +30,73 @@ pub(crate) fn choose_schema(
     SchemaChoice {
         schema: name.map(|name| name.0),
         message_type: message_type.map(|name| name.0),
+    }
+}
+
+/// Returns whether a subject is that of a topic's keys or values.
+pub(crate) fn is_own_subject(topic: &TopicName, subject: &str) -> bool {
+    matches!(
+        subject.strip_prefix(topic.as_str()),
+        Some("-key" | "-value")
+    )
+}
+
+pub(crate) fn subject_right(subject: &str) -> RequiredRights<'_> {
+    RequiredRights {
+        view_schema: Some(subject),
+        ..RequiredRights::default()
+    }
+}
+
+/// Checks that the caller may use the schemas that a request names.
+///
+/// # Errors
+/// 403 for a subject or an id that is not the topic's own, whether or not it exists.
+pub(crate) async fn check_chosen_schemas(
+    caller: &Caller,
+    node: &Services,
+    records: &ProduceRequest,
+    deadline: Deadline,
+) -> Result<(), Problem> {
+    let Some(registry) = &node.kafka.schemas else {
+        return Ok(());
+    };
+    let topic = &records.topic;
+    for (part, choice) in [
+        ("key", &records.key_schema),
+        ("value", &records.value_schema),
+    ] {
+        match &choice.schema {
+            Some(SchemaRef::Latest(subject)) if !is_own_subject(topic, subject) => {
+                caller.check(&subject_right(subject))?;
+            }
+            // An id can belong to any subject.
+            Some(SchemaRef::Id(id)) if !caller.has_rights(&subject_right("*")) => {
+                let registry = registry.of(caller.sharing_principal());
+                let own = format!("{topic}-{part}");
+                if !is_in_subject(&registry, *id, &own, deadline).await? {
+                    caller.check(&subject_right("*"))?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn is_in_subject(
+    registry: &CachedSchemaRegistry,
+    id: SchemaId,
+    subject: &str,
+    deadline: Deadline,
+) -> Result<bool, Problem> {
+    match registry.is_in_subject(id, subject, deadline).await {
+        Ok(is_found) => Ok(is_found),
+        Err(SchemaError::Unavailable(reason)) => {
+            Err(Error::SchemaRegistryUnavailable(reason).into())
+        }
+        Err(SchemaError::TooSlow) => Err(sluice_types::Limit::Conversions.into()),
+        Err(_) => Ok(false),
     }
 }
 

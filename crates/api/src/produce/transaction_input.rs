@@ -11,7 +11,7 @@ use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transac
 use sluice_kafka::{Compression, ProduceRequest};
 
 use super::body::{BodyShape, ParsedBody, parse_as};
-use super::schema_choice::{choose_schema, require_schema_format};
+use super::schema_choice::{check_chosen_schemas, choose_schema, require_schema_format};
 use crate::prelude::*;
 
 /// How the records of a transaction are written.
@@ -146,6 +146,9 @@ impl TransactionRecords {
         let transactions = transactions(node, call, &self.required_rights().write)?;
         let caller = call.caller();
         let deadline = call.deadline();
+        for records in &self.request.topics {
+            check_chosen_schemas(caller, node, records, deadline).await?;
+        }
         let identity = caller.kafka_identity();
         let principal = caller.sharing_principal();
         let body = &attached_records(call)?.buffered_bytes;

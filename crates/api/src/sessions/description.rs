@@ -10,7 +10,7 @@ use sluice_types::AdminRight;
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
-use crate::admin::scope::team_sees;
+use crate::admin::scope::rules_show;
 use crate::prelude::*;
 
 fn parse_reason(request: &RequestContext) -> Result<DeleteReason, Problem> {
@@ -107,7 +107,7 @@ impl OwnerCall for Delete {
     async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, Problem> {
         // The session may have changed its topics since the entry node has checked it.
         if matches!(here.to, SessionToDelete::OfTeam(_))
-            && !team_sees(here.call.caller(), &RecentSession::of(here.target))
+            && !rules_show(here.call.caller(), &RecentSession::of(here.target))
         {
             return Err(Error::ConsumerNotFound.into());
         }

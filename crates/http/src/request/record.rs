@@ -180,6 +180,7 @@ impl RequestContext {
         Operation {
             principal: caller.principal().map(|principal| principal.name.clone()),
             credential: caller.credential(),
+            key_hash: caller.key_hash(),
             action: AuditedAction::EndStream,
             topics,
             group,
@@ -345,6 +346,7 @@ impl<'a> RequestRecord<'a> {
                 .and_then(Caller::principal)
                 .map(|principal| principal.name.clone()),
             credential: caller.and_then(Caller::credential),
+            key_hash: caller.and_then(Caller::key_hash),
             action: self.action,
             topics: details.topics,
             group: details.group,

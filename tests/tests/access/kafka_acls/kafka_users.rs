@@ -75,7 +75,11 @@ impl KafkaUserFolder {
                 .map(|user| format!("kafka = \"{user}\""));
             let kafka = kafka.unwrap_or_default();
             let all = "read = [\"*\"]\nwrite = [\"*\"]\ngroups = [\"*\"]\nmanage_queues = [\"*\"]";
-            writeln!(rules, "[role.role-{number}]\n{all}\n{kafka}").unwrap();
+            writeln!(
+                rules,
+                "[role.role-{number}]\n{all}\nadmin = 'read'\n{kafka}"
+            )
+            .unwrap();
             let name = principal.name;
             let hash = KeyHash::of(principal.key);
             let keys = format!("keys = [\"{hash}\"]\nroles = [\"role-{number}\"]");
@@ -129,6 +133,7 @@ impl KafkaUserFolder {
     async fn start_node(&self, kafka: &TestKafka, user: &str) -> TestNode {
         let mut builder = TestNode::builder()
             .bootstrap(&kafka.sasl_bootstrap())
+            .env("SLUICE_METRICS__LAG_INTERVAL", "1s")
             .env("SLUICE_LOG", "trace");
         for (name, value) in self.node_environment(user) {
             builder = builder.env(name, value);
@@ -341,6 +346,81 @@ async fn a_team_sees_and_resets_groups_as_its_kafka_user() {
     let path = format!("/api/groups/{shared}");
     let refused = billing.client.call(Method::DELETE, &path, ()).await;
     refused.expect_problem(403, "access_denied");
+}
+
+/// The sessions run as Sluice's own user, which is not the one of the person who looks.
+#[tokio::test]
+async fn a_team_sees_stuck_sessions_of_other_kafka_users_as_far_as_its_acls_allow() {
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
+    let node = folder.start_node(kafka, "admin").await;
+    let client = |name| PrincipalClient::new(name, node.client());
+    let [billing, service, shop] = ["billing", "own", "shop"].map(client);
+    let readable = create_topic(kafka, "alice").await;
+    let hidden = create_topic(kafka, "hidden").await;
+    let open_group = unique("alice.g");
+    let closed_group = unique("alice.g");
+    for (topic, group) in [(&readable, &open_group), (&hidden, &closed_group)] {
+        for _crash in 0..3 {
+            let session = service.subscribe(topic, group).await.expect(200);
+            let polled = service.poll(&session["consumer_id"], json!({"timeout_ms": 30_000}));
+            polled.await.expect(200);
+            let id = session.str_field("consumer_id");
+            let failure = format!("failed_topic={topic}&failed_partition=0&failed_offset=0");
+            let path = format!("/api/consumers/{id}?{failure}");
+            let deleted = service.client.call(Method::DELETE, &path, ()).await;
+            deleted.expect(204);
+        }
+    }
+    let alerts = eventually(DEADLINE, "both groups have an alert", async || {
+        let alerts = billing.get("/api/alerts").await.expect(200);
+        let has = |group: &str, kind: &str| {
+            let mut all = alerts["alerts"].as_array().unwrap().iter();
+            all.any(|alert| alert["group_id"] == group && alert["kind"] == kind)
+        };
+        let has_both = has(&open_group, "crash_loop") && has(&closed_group, "not_measured");
+        has_both
+            .then(|| alerts.text.clone())
+            .ok_or(alerts.text.clone())
+    })
+    .await;
+    assert!(!alerts.contains(&hidden), "{alerts}");
+    let of_stranger = shop.get("/api/alerts").await.expect(200).text;
+    assert!(!of_stranger.contains("alice.g"), "{of_stranger}");
+
+    let describe = async |group: &str| billing.get(&format!("/api/groups/{group}")).await;
+    let open = describe(&open_group).await.expect(200);
+    assert_eq!(open["partitions"][0]["topic"], readable, "{}", open.text);
+    assert_eq!(open.json.get("partial"), None, "{}", open.text);
+    let closed = describe(&closed_group).await.expect(200);
+    assert_eq!(closed["partial"], true, "{}", closed.text);
+    assert!(!closed.text.contains(&hidden), "{}", closed.text);
+
+    let end = async |topic: &str, group: &str| {
+        let session = service.subscribe(topic, group).await.expect(200);
+        let id = session.str_field("consumer_id");
+        billing
+            .post(&format!("/api/consumers/{id}@own/end"), ())
+            .await
+    };
+    end(&readable, &open_group).await.expect(204);
+    let refused = end(&hidden, &closed_group).await;
+    refused.expect_problem(404, "consumer_not_found");
+}
+
+#[tokio::test]
+async fn an_alert_names_the_user_whose_password_kafka_refuses() {
+    let folder = KafkaUserFolder::create();
+    folder.set_password("bob", "outdated");
+    let node = folder.start_node(kafka().await, "admin").await;
+    let operator = PrincipalClient::new("own", node.admin());
+    let alerts = eventually(DEADLINE, "an alert names bob", async || {
+        let alerts = operator.get("/api/alerts").await.expect(200).text;
+        let names_bob = alerts.contains("The credentials of the Kafka user bob");
+        names_bob.then(|| alerts.clone()).ok_or(alerts)
+    })
+    .await;
+    assert!(!alerts.contains("the Kafka user alice"), "{alerts}");
 }
 
 #[tokio::test]

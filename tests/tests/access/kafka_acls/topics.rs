@@ -19,9 +19,10 @@ async fn a_topic_without_a_right_is_refused_until_it_is_granted() {
     let begun = Instant::now();
     let refused = expect_denied(client.subscribe(place.subscribe_body(&id)).await);
     assert!(begun.elapsed() < REFUSAL_TIMEOUT, "{:?}", begun.elapsed());
+    let detail = refused.str_field("detail").to_lowercase();
     assert!(
-        refused.str_field("detail").contains("opic"),
-        "{}",
+        detail.contains("topic"),
+        "the error must say that the topic is denied, not the group: {}",
         refused.text
     );
     place.check_nothing_left(&client, &id).await;

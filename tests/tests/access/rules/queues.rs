@@ -281,3 +281,40 @@ async fn a_manager_cannot_delete_a_damaged_log_that_may_have_messages_of_a_denie
     kafka.delete_topic(&log).await.unwrap();
     manager.delete().await.expect(204);
 }
+
+#[tokio::test]
+async fn a_denial_of_a_topic_covers_its_dead_letters() {
+    let kafka = TestKafka::shared().await;
+    let cards = create_topic("cards", 1).await;
+    let letters = create_topic("failed", 0).await;
+    let rules = r#"
+        [role.owner]
+        read = ["*"]
+        write = ["*"]
+        groups = ["*"]
+        manage_queues = ["*"]
+        [role.analyst]
+        read = ["*"]
+        groups = ["*"]
+        deny = ["cards*"]
+    "#;
+    let access = AccessFile::create(&["owner", "analyst"], rules).unwrap();
+    let node = TestNode::builder().kafka(kafka).access(&access);
+    let node = node.start().await;
+    let analyst = access.client("analyst", &node.client());
+    let session = json!({"group_id": unique("g"), "topics": [letters]});
+    let id = super::subscribe(&analyst, &session).await;
+
+    let queue = TestQueue::new(&access.client("owner", &node.client()), &[&cards]);
+    let configured = queue.configure(json!({"dead_letter_topic": letters})).await;
+    configured.expect(200);
+    eventually(DEADLINE, "the open session is refused", async || {
+        let polled = analyst.consume(&id, json!({"timeout_ms": 0})).await;
+        (polled.status() == Some(403)).then_some(()).ok_or(polled)
+    })
+    .await;
+    let path = format!("/messages/{letters}");
+    let refused = analyst.call(reqwest::Method::GET, &path, ()).await;
+    let refused = refused.expect_problem(403, "access_denied");
+    assert_eq!(refused["missing"], json!([{"read": letters}]));
+}

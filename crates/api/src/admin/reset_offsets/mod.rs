@@ -109,7 +109,7 @@ async fn require_group(
 
 async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Problem> {
     let Preview(group, query, target) = input;
-    let scope = Scope::of(request)?;
+    let scope = Scope::with_acls(request).await?;
     let admin = request.admin();
     if !query.create.is_some_and(|it| it.0) {
         require_group(request, &scope, &group, [&query.topic.0]).await?;
@@ -219,7 +219,7 @@ impl Input for ResetOffsets {
 }
 
 async fn reset(request: &RequestContext, input: ResetOffsets) -> Result<Reply, Problem> {
-    let scope = Scope::of(request)?;
+    let scope = Scope::with_acls(request).await?;
     if !input.may_create {
         let topics = input.targets.topics().keys();
         require_group(request, &scope, &input.group, topics).await?;

@@ -9,13 +9,15 @@
 //! an event   those of these sessions, groups and queues
 //! ```
 //!
-//! If a team has a Kafka user, Kafka's ACLs may allow less than the access rules. It then sees only
-//! the sessions with the same user, and the queues that Kafka lets this user describe.
+//! If a team has a Kafka user, Kafka's ACLs may allow less than the access rules. It then sees
+//! the sessions with the same user, those of other users that `acls.rs` allows, and the queues that Kafka
+//! lets its user describe. Where something is hidden in one of its groups, it learns that much.
 //!
 //! This file selects the rows, before they are counted or paged. `kinds.rs` says which kinds of alerts
 //! and events a team can get, and `redact.rs` which fields. Both list everything, so a new kind or field
 //! does not compile until somebody has decided about it.
 
+mod acls;
 mod kinds;
 mod redact;
 
@@ -29,19 +31,20 @@ use sluice_cluster::sessions::Error;
 use sluice_kafka::AclOperation;
 use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::{Admin, MemberDescription};
-use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hiding};
+use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hidden, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{PrincipalName, QueueSpec};
 
 use crate::prelude::*;
 use crate::sessions::SessionToDelete;
+use acls::Acls;
 use kinds::Subject;
 pub(crate) use redact::Redact;
-use sluice_api_types::admin::{Alert, Event, GroupReading};
+use sluice_api_types::admin::{Alert, Event, GroupReading, Severity};
 use sluice_api_types::queues::Worker;
 
-/// How long Kafka may take to say whether a user may view a queue.
+/// How long Kafka may take to say what a user may see.
 const ACL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The part of the cluster that the caller of a request may see.
@@ -49,6 +52,9 @@ pub(crate) struct Scope {
     state: Arc<AppState>,
     /// `None` on the admin port.
     team: Option<Caller>,
+    acls: Acls,
+    /// Whether Kafka had to be asked for the ACLs, and has not responded.
+    lacks_acls: bool,
 }
 
 /// A recent group, as far as a caller sees it.
@@ -64,16 +70,17 @@ pub(crate) async fn serve_scoped<I: Input, T: Redact + Serialize>(
     request: RequestContext,
     run: impl AsyncFnOnce(&RequestContext, &Scope, I) -> Result<T, Problem>,
 ) -> Result<Reply, Problem> {
-    let scope = Scope::of(&request)?;
+    let mut scope = Scope::of(&request)?;
     serve_here(request, async |request: &RequestContext, input: I| {
+        scope.ask_kafka(request).await;
         let response = run(request, &scope, input).await?;
         Reply::json(&scope.redact(response))
     })
     .await
 }
 
-/// Returns whether a team may see a session, and therefore end it and reset its offsets.
-pub(crate) fn team_sees(team: &Caller, session: &RecentSession) -> bool {
+/// Returns whether the access rules let a team see a session, and therefore end it and reset its offsets.
+pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
     if team.is_principal(session.principal.as_ref()) {
         return true;
     }
@@ -86,14 +93,14 @@ pub(crate) fn team_sees(team: &Caller, session: &RecentSession) -> bool {
         read: session.reading.topics.iter().collect(),
         ..RequiredRights::default()
     };
-    let kafka_user = session.reading.kafka_user.as_ref();
-    team.has_rights(&required) && team.kafka_user().is_none_or(|own| kafka_user == Some(own))
+    team.has_rights(&required)
 }
 
-/// Returns whether a session keeps a team from the figures of its whole group. One without topics adds
-/// nothing to them.
-fn hides_group(team: &Caller, session: &RecentSession) -> bool {
-    !session.reading.topics.is_empty() && !team_sees(team, session)
+/// Returns whether Kafka's ACLs also decide if a team sees a session: it runs as another Kafka user.
+fn needs_acls(team: &Caller, session: &RecentSession) -> bool {
+    let kafka_user = session.reading.kafka_user.as_ref();
+    !team.is_principal(session.principal.as_ref())
+        && team.kafka_user().is_some_and(|own| kafka_user != Some(own))
 }
 
 /// Returns whether a team may see a member of a group that is not a session, with its address.
@@ -111,6 +118,46 @@ impl Scope {
         Ok(scope)
     }
 
+    /// Returns the scope with the sessions of other Kafka users that the team's user may see.
+    ///
+    /// # Errors
+    /// Those of [`of`](Self::of).
+    pub(crate) async fn with_acls(request: &RequestContext) -> Result<Self, Problem> {
+        let mut scope = Self::of(request)?;
+        scope.ask_kafka(request).await;
+        Ok(scope)
+    }
+
+    /// If Kafka does not respond, those sessions stay hidden. The team must still see its own.
+    async fn ask_kafka(&mut self, request: &RequestContext) {
+        let Some(team) = self.team.as_ref().filter(|it| it.kafka_user().is_some()) else {
+            return;
+        };
+        let monitor = &self.state.monitor;
+        let mut sessions = monitor.recent_sessions(|group| self.may_use_group(group));
+        sessions.retain(|session| needs_acls(team, session));
+        if sessions.is_empty() || !monitor.reaches_kafka() {
+            return;
+        }
+        let mut admin = request.admin();
+        admin.deadline = Deadline::after(ACL_TIMEOUT);
+        match Acls::ask(&admin, &sessions).await {
+            Ok(acls) => self.acls = acls,
+            Err(_) => self.lacks_acls = true,
+        }
+    }
+
+    fn team_sees(&self, team: &Caller, session: &RecentSession) -> bool {
+        rules_show(team, session)
+            && (!needs_acls(team, session) || self.acls.could_consume(session))
+    }
+
+    /// Returns whether a session keeps a team from the figures of its whole group. One without topics adds
+    /// nothing to them.
+    fn hides_group(&self, team: &Caller, session: &RecentSession) -> bool {
+        !session.reading.topics.is_empty() && !self.team_sees(team, session)
+    }
+
     /// Returns the scope of a request that the client port also serves without enforced rules.
     pub(crate) fn under_any_rules(request: &RequestContext) -> Self {
         let team = match request.port() {
@@ -120,6 +167,8 @@ impl Scope {
         Self {
             state: Arc::clone(request.state()),
             team,
+            acls: Acls::default(),
+            lacks_acls: false,
         }
     }
 
@@ -200,7 +249,8 @@ impl Scope {
             return true;
         };
         // Most sessions are those of other teams, and their topics need not be copied.
-        self.may_use_group(&session.spec.group_id) && team_sees(team, &RecentSession::of(session))
+        self.may_use_group(&session.spec.group_id)
+            && self.team_sees(team, &RecentSession::of(session))
     }
 
     /// Returns whether the caller sees the session with this id, or else the last one that had it.
@@ -215,7 +265,7 @@ impl Scope {
         monitor.events().latest_of(id).is_some_and(|last| {
             let ended = RecentSession::of_end(&last);
             self.is_principal(last.principal.as_ref())
-                || ended.is_some_and(|ended| team_sees(team, &ended))
+                || ended.is_some_and(|ended| self.team_sees(team, &ended))
         })
     }
 
@@ -260,7 +310,9 @@ impl Scope {
     pub(crate) fn sees_whole_group(&self, id: &GroupId) -> bool {
         self.team.as_ref().is_none_or(|team| {
             let sessions = self.state.monitor.recent_sessions(|group| group == id);
-            !sessions.iter().any(|session| hides_group(team, session))
+            !sessions
+                .iter()
+                .any(|session| self.hides_group(team, session))
         })
     }
 
@@ -273,10 +325,10 @@ impl Scope {
         let monitor = &self.state.monitor;
         let team = self.team.as_ref();
         for session in monitor.recent_sessions(|id| is_wanted(id) && self.may_use_group(id)) {
-            if team.is_none_or(|team| team_sees(team, &session)) {
+            if team.is_none_or(|team| self.team_sees(team, &session)) {
                 let reading = readings.entry(session.group).or_default();
                 reading.add(&session.reading);
-            } else if team.is_some_and(|team| hides_group(team, &session)) {
+            } else if team.is_some_and(|team| self.hides_group(team, &session)) {
                 incomplete.insert(session.group);
             }
         }
@@ -416,7 +468,7 @@ impl Scope {
     }
 
     /// Selects from the alerts of the cluster, and keeps their order. A team gets one alert in place
-    /// of all that can hide its own.
+    /// of all that can hide its own, and one for each of its groups that has hidden alerts.
     ///
     /// # Errors
     /// Those of [`sees_queue`](Self::sees_queue).
@@ -426,6 +478,7 @@ impl Scope {
         }
         let groups = self.groups();
         let mut visible = Vec::new();
+        let mut with_hidden = BTreeSet::new();
         for alert in all.iter().filter(|it| kinds::is_for_teams(it.kind)) {
             let is_visible = match (&alert.queue, &alert.group_id, &alert.consumer_id) {
                 (Some(queue), ..) => self.sees_queue(queue).await?,
@@ -440,7 +493,18 @@ impl Scope {
             };
             if is_visible {
                 visible.push(alert.clone());
+            } else if alert.queue.is_none() && alert.severity != Severity::Info {
+                with_hidden.extend(&alert.group_id);
             }
+        }
+        let has_kafka_user = self.team.as_ref().and_then(Caller::kafka_user).is_some();
+        for group in with_hidden.into_iter().filter(|it| self.may_use_group(it)) {
+            if !has_kafka_user || self.acls.lists(group) {
+                visible.push(alert_in_place_of_hidden().of_group(group));
+            }
+        }
+        if self.lacks_acls {
+            visible.push(alert_in_place_of_hidden());
         }
         visible.extend(alert_in_place_of_hiding(all));
         visible.sort_by_key(|alert| alert.severity);
@@ -501,7 +565,7 @@ impl Scope {
             Subject::Session(id) => {
                 self.sees_session_id(id)
                     && topics_of(event).all(|topic| team.can_read(topic))
-                    && RecentSession::of_end(event).is_none_or(|ended| team_sees(team, &ended))
+                    && RecentSession::of_end(event).is_none_or(|ended| self.team_sees(team, &ended))
             }
             // Kafka can no longer say whether a user could see a deleted group.
             Subject::Group => team.kafka_user().is_none(),
@@ -559,7 +623,7 @@ mod tests {
 
     #[test]
     fn a_team_sees_the_sessions_whose_records_it_could_consume() {
-        let sees = |role: &str, session| team_sees(&Caller::for_tests("dev", role), &session);
+        let sees = |role: &str, session| rules_show(&Caller::for_tests("dev", role), &session);
         let full = "read = ['orders']\ngroups = ['shop.*']";
         assert!(sees(full, session("app", &["orders"], None)));
         assert!(sees(full, session("app", &["orders"], Some("shop"))));
@@ -574,8 +638,9 @@ mod tests {
 
         let with_user = "read = ['*']\ngroups = ['*']\nkafka = 'shop'\n\
                          [kafka.shop]\nusername = 'shop'\npassword_file = '/password'";
-        assert!(sees(with_user, session("app", &["orders"], Some("shop"))));
-        assert!(!sees(with_user, session("app", &["orders"], Some("bank"))));
-        assert!(!sees(with_user, session("app", &["orders"], None)));
+        let team = Caller::for_tests("dev", with_user);
+        let asks = |principal, user| needs_acls(&team, &session(principal, &["orders"], user));
+        assert!(!asks("app", Some("shop")) && !asks("dev", Some("bank")));
+        assert!(asks("app", Some("bank")) && asks("app", None));
     }
 }

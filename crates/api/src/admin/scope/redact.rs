@@ -279,6 +279,7 @@ impl Redact for GroupDescription {
             group_id: _,
             members,
             partitions,
+            partial: _,
         } = self;
         members.redact();
         partitions.redact();

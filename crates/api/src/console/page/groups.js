@@ -4,7 +4,7 @@ import { Alerts, alertBadge, Backlog, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import { CreateQueue } from './moving.js';
-import { ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
+import { ago, badge, Card, Facts, Notice, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
 import { nextRecordColumn, ResetOffsets } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
@@ -77,6 +77,7 @@ export function Group({ name, query }) {
   const remove = isEmpty && canTakeOver && html`<${DeleteGroup} name=${name} />`;
   return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${[takeOver, reset, remove]}>
     <${Alerts} source=${alerts} />
+    ${group.data?.partial && html`<${Notice} tone="warn" title="Part of this group is hidden.">It has members or offsets that you may not see.<//>`}
     <${Facts} large facts=${{
       Lag: number(lag),
       Behind: behind({ lag_records: lag, lag_ms: Math.max(0, ...partitions.map(it => it.lag_ms)) }),
@@ -87,7 +88,7 @@ export function Group({ name, query }) {
     ${
       members &&
       html`<${Card} title="Members">
-        <${Table} rows=${members} empty="The group has no members." columns=${[
+        <${Table} rows=${members} empty=${group.data.partial ? 'You see none of its members.' : 'The group has no members.'} columns=${[
           ['Member', member, 'name'],
           ['Kind', it => (it.consumer_id ? badge('info', 'Session') : badge('plain', 'Native client'))],
           ['Host', it => text(it.host.replace(/^\//, '') || null), 'wide'],
@@ -103,7 +104,7 @@ export function Group({ name, query }) {
         <//>`
     }
     <${Card} title="Offsets">
-      <${Table} rows=${pageOf(partitions, query)} empty="The group has no offsets." columns=${[
+      <${Table} rows=${pageOf(partitions, query)} empty=${group.data?.partial ? 'You see none of its offsets.' : 'The group has no offsets.'} columns=${[
         ['Partition', it => [to('topics', it.topic), html`<span class="faint"> / </span>${it.partition}`], 'name'],
         ['Member', holder, 'wide cut'],
         ['Committed', it => number(it.committed), 'n'],

@@ -15,7 +15,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
+.PHONY: help help-all logins librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -167,6 +167,10 @@ browser: ## try to use a node from web pages in a real Chromium (Debian: chromiu
 # Drive every view and action of the console with Chromium, against three nodes (Debian: chromium).
 console: ### test the console in Chromium
 	tests/checks/check-console $(ARGS)
+
+# Log in as Kafka users with the libraries, the commands and the console (Node; Debian: chromium).
+logins: $(TOOLS)/clients ### test Kafka's logins in all clients
+	$(TOOLS)/clients/bin/python tests/checks/check-logins $(ARGS)
 
 # Run the programs of the README, and examples/shop with its page (Debian: chromium).
 readme: $(TOOLS)/clients ### run the programs of the README, and the shop

@@ -21,7 +21,9 @@ x-node: &node
       condition: service_completed_successfully
   environment: &environment
     SLUICE_KAFKA__BOOTSTRAP_SERVERS: kafka:9092
-    # Replace this by SLUICE_ACCESS__FILE before you publish a port to other machines.
+    # Before you publish a port to other machines, replace this by SLUICE_ACCESS__FILE or by
+    # SLUICE_ACCESS__KAFKA_LOGINS. The latter needs a Kafka with SASL, TLS at the balancer, and your own
+    # SLUICE_CLUSTER_SECRET of at least 16 bytes.
     SLUICE_ACCESS__OPEN: "true"
     # The name under which other containers reach the API.
     SLUICE_HTTP__ALLOWED_HOSTS: balancer

@@ -90,10 +90,13 @@ cluster:
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
-# Access control: who may read and write what (docs/operate/security.md). You must set one of `rules`,
-# `existingSecret` and `existingConfigMap`, or else `open`. A change of the rules restarts no node:
-# Kubernetes updates the file in the pods within about a minute.
+# Access control: who may read and write what (docs/operate/security.md). You must set `kafka_logins`, or an
+# access file in one of `rules`, `existingSecret` and `existingConfigMap`, or both; or else `open`. A change of
+# the rules restarts no node: Kubernetes updates the file in the pods within about a minute.
 access:
+  # Lets clients log in as their Kafka users, so that Kafka's ACLs decide. It needs `kafka.sasl`, and either
+  # `tls.client` or a proxy in `config.http.trusted_proxies` that ends TLS.
+  kafka_logins: false
   # Without an access file: lets every pod, and everybody behind an Ingress or LoadBalancer, read and write
   # all that Sluice can. The nodes accept the names of the Service, `ingress.hosts`, `httpRoute.hostnames` and
   # `config.http.allowed_hosts`. The console also needs `config.admin.open`.

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from ._call import Write
 from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
-from ._http import EXIT_TIMEOUT, Http, Token
+from ._http import EXIT_TIMEOUT, Http, Token, basic_authorization
 from ._producer import Producer
 from ._runtime import PerLoop
 from ._session import Session
@@ -43,6 +43,8 @@ Member = TypeVar("Member", bound=Reader)
 class AsyncClient:
     """Talks to a load balancer, or to the first of several nodes that works. Use it in `async with`.
 
+    `user` and `password` are those of your Kafka user, if the nodes accept Kafka's logins.
+
     `token` is an API key or a token, or a function that returns the current one. Calls share requests, so
     the function must not depend on the caller. If it raises, that is a temporary error.
 
@@ -58,11 +60,13 @@ class AsyncClient:
         self,
         url: str | Sequence[str] = DEFAULT_URL,
         *,
+        user: str | None = None,
+        password: str | None = None,
         token: Token = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
-        self._http = Http(url, token, timeout_ms, httpx_options)
+        self._http = Http(url, token, basic_authorization(user, password, token), timeout_ms, httpx_options)
         self._producer = PerLoop(lambda: Producer(self._http))
         # Python closes an abandoned async generator only later, when the connections could be gone.
         self._closings = PerLoop[dict[Reader, asyncio.Task[None] | None]](dict)

@@ -54,13 +54,17 @@ class Client:
         self,
         url: str | Sequence[str] = DEFAULT_URL,
         *,
+        user: str | None = None,
+        password: str | None = None,
         token: Token = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
         # By process id. A thread starts with the first call, when gevent has patched the program.
         self._threads: dict[int, LoopThread] = {}
-        self._client = AsyncClient(url, token=token, timeout_ms=timeout_ms, **httpx_options)
+        self._client = AsyncClient(
+            url, user=user, password=password, token=token, timeout_ms=timeout_ms, **httpx_options
+        )
         # The calls that `close` interrupts: all but writes.
         self._calls = PerLoop[set[asyncio.Task[Any]]](set)
         self._is_closed = False

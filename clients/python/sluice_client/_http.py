@@ -5,6 +5,7 @@ request tells the node when to respond at the latest, and a connection counts as
 """
 
 import asyncio
+import base64
 import contextlib
 import copy
 import inspect
@@ -92,6 +93,19 @@ async def at_exit(action: str) -> AsyncIterator[None]:
             log.warning("cannot %s: %s", action, str(error) or "the time is over")
 
 
+def basic_authorization(user: str | None, password: str | None, token: Token) -> str | None:
+    """Returns the header for a Kafka user, if there is one."""
+    if user is None and password is None:
+        return None
+    if token is not None:
+        raise TypeError("give either user and password, or token")
+    if not user or not password:
+        raise TypeError("user and password are both required, and must not be empty")
+    if ":" in user:
+        raise ValueError("user must have no colon, because HTTP Basic cannot carry it")
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
 class Connections:
     """The connection pools of one event loop."""
 
@@ -139,7 +153,9 @@ class Connections:
 
 
 class Http:
-    def __init__(self, url: str | Sequence[str], token: Token, timeout_ms: int, options: Json) -> None:
+    def __init__(
+        self, url: str | Sequence[str], token: Token, basic: str | None, timeout_ms: int, options: Json
+    ) -> None:
         self._urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
         if not self._urls or not all(each.startswith(("http://", "https://")) for each in self._urls):
             raise ValueError(f"url must be one or more addresses with http:// or https://, not {url!r}")
@@ -151,6 +167,7 @@ class Http:
         self.timeout = timeout_ms / 1_000
         self._current = 0
         self._token = token
+        self._basic = basic
         inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
         self._connections = PerLoop(lambda: Connections(options))
         self._session: object = None
@@ -206,7 +223,9 @@ class Http:
         if not is_bulk_read:
             # For other responses, compression would cost more time than it saves.
             headers["accept-encoding"] = "identity"
-        if token := await self._get_token():
+        if self._basic:
+            headers["authorization"] = self._basic
+        elif token := await self._get_token():
             headers["authorization"] = f"Bearer {token}"
         if body is not None:
             headers["content-type"] = "application/json"

@@ -43,6 +43,21 @@ async def test_a_token_function_can_be_async(node, topic):
     assert network.requests[0].headers["authorization"] == "Bearer secret"
 
 
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"user": "alice"}, "both required"),
+        ({"password": "hunter2"}, "both required"),
+        ({"user": "alice", "password": "hunter2", "token": "t"}, "either"),
+        ({"user": "alice:hunter2", "password": "hunter2"}, "no colon"),
+    ],
+)
+def test_a_login_that_cannot_work_is_refused_without_its_password(options, cause):
+    with pytest.raises((TypeError, ValueError), match=cause) as refusal:
+        Client(**options)
+    assert "hunter2" not in str(refusal.value)
+
+
 async def test_a_consumer_that_awaits_a_cancelled_task_fails_at_its_record(node, topic):
     node.write(topic, [0])
 

@@ -54,6 +54,7 @@ export class Http {
   readonly log: Log;
   readonly timeout: number;
   private readonly urls: string[];
+  private readonly basic?: string;
   private transport: Transport;
   private current = 0;
   private lastResponding?: number;
@@ -68,6 +69,7 @@ export class Http {
     if (!this.urls.length || !this.urls.every((each) => /^https?:/.test(each))) {
       throw new TypeError(`url must be one or more addresses with http:// or https://, not ${url}`);
     }
+    this.basic = basicAuthorization(options);
     this.transport = chooseTransport(options.fetch, pool);
     this.timeout = options.timeout_ms ?? TIMEOUT_MS;
     this.log = options.log ? withoutErrors(options.log) : logToConsole;
@@ -237,9 +239,20 @@ export class Http {
       "x-request-timeout-ms": `${Math.ceil(timeLeft - Math.min(timeLeft / 4, 2_000))}`,
       ...(!isBulkRead && { "accept-encoding": "identity" }),
       ...(body && { "content-type": "application/json" }),
+      ...(this.basic && { authorization: this.basic }),
       ...(token && { authorization: `Bearer ${token}` }),
     };
   }
+}
+
+/** Returns the header for a Kafka user, if there is one. */
+function basicAuthorization({ user, password, token }: ClientOptions): string | undefined {
+  if (user === undefined && password === undefined) return undefined;
+  if (token !== undefined) throw new TypeError("give either user and password, or token");
+  if (!user || !password) throw new TypeError("user and password are both required, and must not be empty");
+  if (user.includes(":")) throw new TypeError("user must have no colon, because HTTP Basic cannot carry it");
+  // `btoa` takes one character for each byte.
+  return `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
 }
 
 const logToConsole: Log = (message, ...cause) => console.warn(`sluice: ${message}`, ...cause);

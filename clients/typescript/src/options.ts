@@ -15,6 +15,8 @@ const READ: Rules<types.ReadOptions> = {
   signal: ANY,
 };
 export const CLIENT: Rules<types.ClientOptions> = {
+  user: ANY,
+  password: ANY,
   token: ANY,
   timeout_ms: { min: 1_000, max: 3_600_000 },
   fetch: ANY,

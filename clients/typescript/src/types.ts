@@ -92,6 +92,9 @@ export interface Written {
 }
 
 export interface ClientOptions {
+  /** Your Kafka user, if the nodes accept Kafka's logins. It needs `password`, and excludes `token`. */
+  user?: string;
+  password?: string;
   /**
    * An API key or a token, or a function that returns the current one. If the function throws, the request
    * is retried. Calls share requests, so its result must not depend on the caller.

@@ -217,6 +217,12 @@ describe("produce", { concurrency: true }, () => {
     assert.deepEqual(await readValues(topic, 2), [null, { at: "1970-01-01T00:00:00.000Z" }]);
   });
 
+  test("a login that cannot work is refused", (t) => {
+    assert.throws(() => new Spy(t, { user: "alice" }), /both required/);
+    assert.throws(() => new Spy(t, { user: "alice", password: "p", token: "t" }), /either/);
+    assert.throws(() => new Spy(t, { user: "alice:p", password: "p" }), /no colon/);
+  });
+
   test("a token function that hangs is a temporary error", async (t) => {
     const { client } = new Spy(t, { token: () => new Promise(() => {}), timeout_ms: 1_000 });
     await assert.rejects(client.produce("a", { value: 1 }, { retry_ms: 0 }), /unreachable.*token function/);

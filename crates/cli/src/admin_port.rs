@@ -12,6 +12,7 @@ use sluice_api_types::admin::TOKEN_HEADER;
 use sluice_api_types::problem::{ApiProblem, Code};
 use sluice_runtime::{http_client_builder, root_cause};
 
+use super::credential::{Credential, CredentialArgs};
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
 use super::pinned_tls::{ClientFiles, pinned_client_config};
 use super::terminal::{print_stderr, print_stdout, printable, show_progress};
@@ -28,19 +29,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(45);
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(super) struct AdminPort {
-    /// The URL or the address of the admin port of any node. With enforced access rules, also that of
+    /// The URL or the address of the admin port of any node. With access control, also that of
     /// the client port, which shows only your own groups, sessions and queues
     #[arg(long, global = true, env = "SLUICE_ADMIN_URL", default_value = DEFAULT_ADMIN_URL)]
     url: String,
-    /// An API key or a token, if access control is on
-    #[arg(
-        long,
-        global = true,
-        value_name = "KEY",
-        env = "SLUICE_API_KEY",
-        hide_env_values = true
-    )]
-    api_key: Option<String>,
+    #[command(flatten)]
+    credential: CredentialArgs,
     /// The node's admin.token_file. The token is sent only to a loopback address
     #[arg(
         long,
@@ -107,7 +101,7 @@ impl Failure {
         let exit_status = match problem.status {
             403 if problem.is(Code::TopicChangeNotAllowed) => EXIT_REFUSED,
             401 | 403 if !problem.is(Code::TopicManagementDisabled) => {
-                message += " To use another credential, set --api-key or SLUICE_API_KEY.";
+                message += " To use another credential, set --api-key or SLUICE_API_KEY, or --user for a Kafka login.";
                 EXIT_USAGE
             }
             400 | 422 => EXIT_USAGE,
@@ -155,7 +149,7 @@ pub fn exit_code(done: Result<(), Failure>) -> ExitCode {
 pub(super) struct Client {
     http: reqwest::Client,
     url: Url,
-    api_key: Option<String>,
+    credential: Credential,
     token_file: Option<PathBuf>,
     pub(super) prints_json: bool,
 }
@@ -182,10 +176,15 @@ impl AdminPort {
             Url::parse(&format!("http://{}", self.url))
         };
         let url = url.map_err(|error| format!("--url is not valid: {error}"))?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err(
+                "--url must have no user or password: use --user and SLUICE_PASSWORD".to_owned(),
+            );
+        }
         Ok(Client {
             http: self.http_client(&url)?,
             url,
-            api_key: self.api_key.clone(),
+            credential: self.credential.read()?,
             token_file: self.token_file.clone(),
             prints_json: self.json,
         })
@@ -257,10 +256,7 @@ impl Client {
         if let Some(token) = self.admin_token() {
             request = request.header(TOKEN_HEADER, token);
         }
-        match &self.api_key {
-            Some(key) => request.bearer_auth(key),
-            None => request,
-        }
+        self.credential.add_to(request)
     }
 
     /// Reads the token for each request, because a node that restarts writes another one. Without it,

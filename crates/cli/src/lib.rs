@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod admin_port;
+mod credential;
 pub mod exit_status;
 mod follow;
 mod groups;

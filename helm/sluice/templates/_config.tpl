@@ -130,6 +130,11 @@
 {{- if $values.access.open -}}
 {{- $_ := set $access "open" true -}}
 {{- $_ := set $http "allowed_hosts" (include "sluice.clientHosts" . | fromJsonArray) -}}
+{{- end -}}
+{{- if $values.access.kafka_logins -}}
+{{- $_ := set $access "kafka_logins" true -}}
+{{- end -}}
+{{- if or $values.access.open (not (include "sluice.hasAccessFile" .)) -}}
 {{- $_ := set $admin "allowed_hosts" (include "sluice.adminHosts" . | fromJsonArray) -}}
 {{- end -}}
 {{- $push := dict -}}

@@ -188,8 +188,20 @@ explanation. All errors are reported together, one sentence each.
 {{- if gt (len (compact (list .rules .existingSecret .existingConfigMap))) 1 -}}
 {{- $wrong = append $wrong "access.rules, access.existingSecret and access.existingConfigMap exclude each other: set only one of them" -}}
 {{- end -}}
-{{- if not (or .open (include "sluice.hasAccessFile" $)) -}}
-{{- $wrong = append $wrong "access is empty, so decide who may use Sluice: give an access file in access.rules, access.existingSecret or access.existingConfigMap, or set access.open=true to let everybody who can connect read and write all that Sluice can" -}}
+{{- if not (or .open .kafka_logins (include "sluice.hasAccessFile" $)) -}}
+{{- $wrong = append $wrong "access is empty, so decide who may use Sluice: set access.kafka_logins=true to let clients log in as their Kafka users, give an access file in access.rules, access.existingSecret or access.existingConfigMap, or set access.open=true to let everybody who can connect read and write all that Sluice can" -}}
+{{- end -}}
+{{- if .kafka_logins -}}
+{{- if .open -}}
+{{- $wrong = append $wrong "access.kafka_logins and access.open exclude each other: set only one of them" -}}
+{{- end -}}
+{{- $protocol := get (include "sluice.kafkaProperties" $ | fromJson) "security.protocol" | toString | lower -}}
+{{- if not (hasPrefix "sasl_" $protocol) -}}
+{{- $wrong = append $wrong "access.kafka_logins needs a Kafka listener with SASL: set kafka.sasl, or security.protocol in kafka.properties" -}}
+{{- end -}}
+{{- if not (or $values.tls.client.secret (dig "http" "trusted_proxies" (list) $values.config)) -}}
+{{- $wrong = append $wrong "access.kafka_logins needs TLS, because nodes refuse passwords without it: set tls.client.secret, or put the network of the proxy that ends TLS into config.http.trusted_proxies" -}}
+{{- end -}}
 {{- end -}}
 {{- if regexMatch "sluice_[A-Za-z0-9_-]{43}" .rules -}}
 {{- $wrong = append $wrong "access.rules has an API key, which would be readable in a ConfigMap: create a new key with `sluice key new`, and put only its hash into the rules" -}}
@@ -344,6 +356,7 @@ sentences as JSON. Kubernetes would use the last of two, or refuse the pod.
   "SLUICE_HTTP__BIND" "bindAddress and ports.client"
   "SLUICE_ADMIN__BIND" "bindAddress and ports.admin"
   "SLUICE_ACCESS__FILE" "access"
+  "SLUICE_ACCESS__KAFKA_LOGINS" "access.kafka_logins"
   "SLUICE_ACCESS__OPEN" "access.open"
   "SLUICE_CLUSTER__BIND" "bindAddress and ports.internal"
   "SLUICE_CLUSTER__PEERS" "replicas and cluster.contacts"

@@ -24,6 +24,16 @@ tests:
       - notMatchRegex: {path: 'data["sluice.toml"]', pattern: 'allowed_hosts|open = '}
         template: configmap.yaml
 
+  - it: lets clients log in as their Kafka users, and protects the admin port as without rules
+    template: configmap.yaml
+    set:
+      access: {open: false, kafka_logins: true}
+      kafka.sasl: {mechanism: SCRAM-SHA-512, existingSecret: sluice-user}
+      tls.client.secret: sluice-tls
+    asserts:
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: '\[access\]\nkafka_logins = true\n'}
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: '\[admin\]\nallowed_hosts = '}
+
   - it: takes the rules from the values
     set:
       access.rules: |

@@ -19,7 +19,19 @@ tests:
   - it: refuses a release that does not say who may use it
     set: {access.open: false}
     asserts:
-      - failedTemplate: {errorPattern: "decide who may use Sluice.*access.rules.*access.open=true"}
+      - failedTemplate: {errorPattern: "decide who may use Sluice.*access.kafka_logins=true.*access.rules.*access.open=true"}
+  - it: refuses Kafka's logins together with an open port
+    set: {access.kafka_logins: true}
+    asserts:
+      - failedTemplate: {errorPattern: "access.kafka_logins and access.open exclude each other"}
+  - it: refuses Kafka's logins without SASL
+    set: {access: {open: false, kafka_logins: true}, tls.client.secret: sluice-tls}
+    asserts:
+      - failedTemplate: {errorPattern: "access.kafka_logins needs a Kafka listener with SASL"}
+  - it: refuses Kafka's logins without TLS
+    set: {access: {open: false, kafka_logins: true}, kafka.sasl: {mechanism: PLAIN, existingSecret: sluice-user}}
+    asserts:
+      - failedTemplate: {errorPattern: "access.kafka_logins needs TLS"}
   - it: refuses 0 nodes
     set: {replicas: 0}
     asserts:

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::ports::ReservedPort;
-use sluice_tests::{Error, TestCluster, TestKafka, TestNode, TestSchemaRegistry};
+use sluice_tests::{Error, TestCluster, TestKafka, TestNode, TestSchemaRegistry, TestTokenIssuer};
 
 /// The time that a node has to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,6 +30,15 @@ enum Request {
         properties: BTreeMap<String, String>,
         /// The plaintext port, which the harness must be told if `properties` sets the listeners.
         port: Option<u16>,
+    },
+    /// Starts a Kafka with ACLs that accepts `SCRAM-SHA-512` and tokens. `users` has the passwords. Each
+    /// user gets a topic and a group of its name, and `admin` may do everything.
+    StartKafkaWithLogins {
+        users: BTreeMap<String, String>,
+    },
+    /// Signs a token that this Kafka accepts.
+    Token {
+        claims: Value,
     },
     Fill {
         topic: String,
@@ -66,6 +76,7 @@ enum Request {
 struct Harness {
     cluster: Option<TestCluster>,
     dev_nodes: Vec<TestNode>,
+    issuer: Option<TestTokenIssuer>,
     kafka: Option<TestKafka>,
     ports: Vec<ReservedPort>,
 }
@@ -114,6 +125,13 @@ impl Harness {
                 }
                 json!(kafka.bootstrap())
             }
+            Request::StartKafkaWithLogins { users } => {
+                json!(self.start_kafka_with_logins(users).await?)
+            }
+            Request::Token { claims } => {
+                let issuer = self.issuer.as_ref().expect("Kafka is started first");
+                json!(issuer.token(claims))
+            }
             Request::Fill { topic, records } => {
                 self.kafka().fill(&topic, records, 0).await?;
                 Value::Null
@@ -159,6 +177,33 @@ impl Harness {
                 describe(self.cluster().node(node))
             }
         })
+    }
+
+    /// Returns the address of the SASL listener.
+    async fn start_kafka_with_logins(
+        &mut self,
+        users: BTreeMap<String, String>,
+    ) -> Result<String, Error> {
+        let issuer = self.issuer.insert(TestTokenIssuer::start().await?);
+        let builder = TestKafka::builder()
+            .sasl()
+            .tokens_of(issuer)
+            .property("sasl.enabled.mechanisms", "PLAIN,OAUTHBEARER,SCRAM-SHA-512")
+            .property(
+                "listener.name.sasl.scram-sha-512.sasl.jaas.config",
+                "org.apache.kafka.common.security.scram.ScramLoginModule required;",
+            );
+        let kafka = self.kafka.insert(builder.start().await);
+        for (user, password) in &users {
+            kafka.add_scram_user(user, password).await?;
+            kafka.create_topic(user, 1).await?;
+            for resource in [Resource::Topic(user), Resource::Group(user)] {
+                kafka
+                    .allow(user, &[AclOperation::Read, AclOperation::Write], resource)
+                    .await?;
+            }
+        }
+        Ok(kafka.sasl_bootstrap())
     }
 
     fn kafka(&self) -> &TestKafka {

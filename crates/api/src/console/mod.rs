@@ -55,6 +55,7 @@ const FILES: &[(&str, &str)] = files![
     "runbook.js",
     "selector.js",
     "sessions.js",
+    "sign-in.js",
     "streams.js",
     "style.css",
     "team.js",

@@ -17,6 +17,7 @@ const END: &str = ",\n    \"log\": {";
 /// for TLS.
 const NOT_IN_CONFIG: &[&str] = &[
     "access.file",
+    "access.kafka_logins",
     "access.open",
     "admin.bind",
     "admin.token_file",

@@ -1,6 +1,6 @@
 // The frame of the console: signing in, navigation, and the choice of the view.
 
-import { currentRoute, get, isTeam, link, user } from './data.js';
+import { authorization, currentRoute, get, isTeam, link, user } from './data.js';
 import { DialogOutlet } from './dialog.js';
 import { Group, Groups } from './groups.js';
 import { Message } from './message.js';
@@ -12,6 +12,7 @@ import { Queues } from './queues.js';
 import { NextRecords } from './repair.js';
 import { Runbook } from './runbook.js';
 import { Session, Sessions } from './sessions.js';
+import { SignIn } from './sign-in.js';
 import { Streams } from './streams.js';
 import { TeamOverview } from './team.js';
 import { Topic, Topics } from './topics.js';
@@ -73,7 +74,7 @@ function Console() {
       </nav>
       <footer>
         <span class="who">${user.me.principal ?? 'No access control'}</span>
-        ${user.key && html`<button class="quiet" onClick=${signOut}>Sign out</button>`}
+        ${authorization() && html`<button class="quiet" onClick=${signOut}>Sign out</button>`}
         <button class="quiet" aria-label="Switch between light and dark" onClick=${toggleTheme}>${icon('theme')}</button>
       </footer>
     </aside>
@@ -81,43 +82,28 @@ function Console() {
     <${DialogOutlet} />`;
 }
 
-function SignIn({ error }) {
-  const submit = event => {
-    event.preventDefault();
-    start({ key: new FormData(event.target).get('key').trim(), credentials: 'omit' });
-  };
-  return html`
-    <form class="card sign-in" onSubmit=${submit}>
-      ${brand()}
-      <h1>Sign in</h1>
-      <label>API key or token<input name="key" type="password" autocomplete="off" required autofocus /></label>
-      <p class="faint">On the admin port, you need a role with <code>admin = "read"</code>. The credential is stored only for this browser tab.</p>
-      ${error && html`<p class="error" role="alert">${error}</p>`}
-      <button class="primary">Sign in</button>
-      <button type="button" class="quiet" onClick=${() => start({ key: null, credentials: 'same-origin' })}>
-        Use the browser's certificate
-      </button>
-    </form>`;
-}
+const showSignIn = error => render(html`<${SignIn} brand=${brand()} error=${error} start=${start} />`, document.body);
 
 /** Asks who the user is. The first attempt omits the browser's credentials, so that it shows no dialog. */
 async function start(credential) {
   Object.assign(user, credential);
   try {
     user.me = await get('api/whoami');
+    // A password is not stored, because browsers write this storage to disk.
     if (user.key) sessionStorage.setItem('key', user.key);
+    else sessionStorage.removeItem('key');
     render(html`<${Console} />`, document.body);
   } catch (error) {
     // A port that requires a certificate, or a proxy that requires a cookie, gives no response from Sluice.
     if (!error.isProblem && user.credentials === 'omit') return start({ credentials: 'same-origin' });
-    const isExpected = error.status === 401 && !user.key && user.credentials === 'omit';
-    render(html`<${SignIn} error=${!isExpected && error.message} />`, document.body);
+    const isExpected = error.status === 401 && !authorization() && user.credentials === 'omit';
+    showSignIn(!isExpected && error.message);
   }
 }
 
 // Removing the views ends their requests. Otherwise, a forgotten tab would raise the alert credentials_refused.
 document.addEventListener('refused', ({ detail }) => {
-  render(html`<${SignIn} error=${detail} />`, document.body);
+  showSignIn(detail);
   sessionStorage.removeItem('key');
   user.me = null;
 });

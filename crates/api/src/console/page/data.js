@@ -19,7 +19,14 @@ const TEAM_INTERVAL = 5000;
  * Who uses the page. `me` is the response of `GET /api/whoami`.
  * @type {{key: string | null, credentials: RequestCredentials, me: any}}
  */
-export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
+export const user = { key: sessionStorage.getItem('key'), login: null, credentials: 'omit', me: null };
+
+/** Returns the header with which the user has signed in, if any. */
+export function authorization() {
+  if (!user.login) return user.key && `Bearer ${user.key}`;
+  const bytes = new TextEncoder().encode(`${user.login.name}:${user.login.password}`);
+  return `Basic ${btoa(String.fromCharCode(...bytes))}`;
+}
 
 /** Whether the page is on the client port, which shows only what the user's rights cover, and has no requests about nodes. */
 export const isTeam = () => user.me?.port === 'client_port';
@@ -34,7 +41,7 @@ const failure = (message, status = 0, isProblem = false) => Object.assign(new Er
  */
 export async function send(path, { method = 'GET', body, signal, accept = 'application/json' } = {}) {
   const headers = { accept };
-  if (user.key) headers.authorization = `Bearer ${user.key}`;
+  if (authorization()) headers.authorization = authorization();
   if (body) headers['content-type'] = 'application/json';
   const options = { method, headers, signal, credentials: user.credentials, body: body && JSON.stringify(body) };
   const response = await fetch(path, options).catch(() => {
@@ -83,7 +90,8 @@ export function curl(path, { method = 'GET', body } = {}) {
   return [
     'curl',
     method !== 'GET' && `-X ${method}`,
-    user.me?.principal && '-H "Authorization: Bearer $SLUICE_API_KEY"',
+    // With only a user, curl asks for the password.
+    user.login ? `--user ${quoted(user.login.name)}` : user.me?.principal && '-H "Authorization: Bearer $SLUICE_API_KEY"',
     quoted(new URL(path, location.href).href),
     body && `-H 'Content-Type: application/json' -d ${quoted(JSON.stringify(body))}`,
   ]

@@ -20,6 +20,8 @@ pub enum Explanation {
     /// This entry grants the right, but the topic is named like dead letters, and a role has a `deny`.
     /// So it depends on the queues.
     DeadLetters(RoleEntry),
+    /// The principal is a Kafka login whose roles leave this to Kafka's ACLs.
+    LeftToAcls,
     /// No role grants the right.
     NotAllowed,
 }
@@ -98,10 +100,14 @@ impl Rules {
             Right::Read(topic) => identity.rights().may_hold_denied_records(topic),
             _ => false,
         };
+        let required = [right].into_iter().collect();
+        let is_left_to_acls =
+            identity.is_left_to_acls && identity.rights().missing(&required).is_empty();
         match (denied, allowed) {
             (Some(entry), _) => Explanation::Denied(entry),
             (None, Some(entry)) if depends_on_queues => Explanation::DeadLetters(entry),
             (None, Some(entry)) => Explanation::Allowed(entry),
+            (None, None) if is_left_to_acls => Explanation::LeftToAcls,
             (None, None) => {
                 let filtering = roles.into_iter().find(|(_, rights)| {
                     let mut rules = rights.read_where.iter();

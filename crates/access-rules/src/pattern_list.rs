@@ -63,11 +63,6 @@ impl PatternList {
     }
 
     /// Returns all patterns for topic or group names.
-    /// Returns whether the list has no entry, with or without a placeholder.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.patterns.is_empty() && self.entries.templates.is_empty()
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Pattern> {
         let filled = self.filled.iter().map(|it| &it.pattern);
         self.entries.patterns.iter().chain(filled)

@@ -176,7 +176,7 @@ proptest! {
                 prop_assert!(!is_allowed);
                 prop_assert!(entry.line_in(&text).is_some());
             }
-            Explanation::Filtered(_) | Explanation::DeadLetters(_) | Explanation::NotAllowed => {
+            _ => {
                 prop_assert!(!is_allowed);
             }
         }

@@ -213,6 +213,8 @@ fn load(file: &Path) -> Result<(String, Rules), ExitCode> {
 fn explain(args: &ExplainArgs) -> Result<ExitCode, ExitCode> {
     let rights = parse_rights(&args.rights).map_err(|mistake| report_mistake(&mistake))?;
     let (text, rules) = load(&args.file)?;
+    // A file that cannot be used with Kafka's logins has other principals under `kafka/`.
+    let rules = rules.clone().with_kafka_logins().unwrap_or(rules);
     let mut claims = TokenClaims::new();
     for Claim { path, value } in args.claims.iter().cloned() {
         claims.entry(path).or_default().insert(value);
@@ -240,7 +242,10 @@ fn explain(args: &ExplainArgs) -> Result<ExitCode, ExitCode> {
     let mut allows_all = true;
     for right in &rights {
         let explanation = rules.explain(&principal, right);
-        allows_all &= matches!(explanation, Explanation::Allowed(_));
+        allows_all &= matches!(
+            explanation,
+            Explanation::Allowed(_) | Explanation::LeftToAcls
+        );
         let reason = reason(&rules, &text, &principal, right, &explanation);
         let _ = writeln!(responses, "{reason}");
     }
@@ -324,6 +329,9 @@ fn reason(
                  letters of a queue that reads no denied topic"
             )
         }
+        Explanation::LeftToAcls => {
+            format!("yes: as a Kafka login, {name} may {right} if Kafka's ACLs allow it")
+        }
         Explanation::NotAllowed => {
             let remedy = remedy(&rules.exclusive_roles(name), name, right);
             format!("no: {name} may not {right}. To allow it, {remedy}")
@@ -387,7 +395,7 @@ read = ["public.*"]
     }
 
     fn responses(name: &str, rights: &str) -> Vec<String> {
-        let rules = Rules::parse(FILE).unwrap();
+        let rules = Rules::parse(FILE).unwrap().with_kafka_logins().unwrap();
         let principal = Principal::named(name.parse().unwrap());
         let rights = parse_rights(&words(rights)).unwrap();
         let response = |right: &Right| {
@@ -433,6 +441,15 @@ read = ["public.*"]
             [
                 r#"no: shop may not read topic orders. To allow it, define a role, [role.NAME] with read = ["orders"], and add it to the roles of [principal.shop]"#
             ]
+        );
+    }
+
+    /// A role with `read` would take all other topics away from it.
+    #[test]
+    fn a_kafka_login_is_not_advised_to_get_what_its_acls_decide() {
+        assert_eq!(
+            responses("kafka/shop", "read orders"),
+            ["yes: as a Kafka login, kafka/shop may read topic orders if Kafka's ACLs allow it"]
         );
     }
 

@@ -47,7 +47,7 @@ test-costs: ## list the ten integration tests that have used the most CPU time i
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
 
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
-	librdkafka balancers stream-clients serializers senders rest-clients runtimes fluent-bit rust-guide skew
+	librdkafka balancers stream-clients serializers senders rest-clients generated-clients runtimes fluent-bit rust-guide skew
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
 .PHONY: $(SOAK_PARTS) notices
@@ -191,6 +191,9 @@ serializers: $(TOOLS)/serializers ## exchange records with Confluent's serialize
 
 rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
 	tests/checks/check-rest-clients $(ARGS)
+
+generated-clients: ## generate Go and Java clients from /openapi.json, and run a consumer with each (Go, JDK, Maven)
+	tests/checks/check-generated-clients $(ARGS)
 
 fluent-bit: ## ship files with a real Fluent Bit, which must be in PATH
 	tests/checks/check-fluent-bit $(ARGS)

@@ -30,6 +30,7 @@ jobs:
           - { target: serializers }
           - { target: senders, debian: prometheus-alertmanager syslog-ng-mod-http }
           - { target: rest-clients, debian: haproxy, conda: python=3.12 }
+          - { target: generated-clients }
           - { target: runtimes }
           - { target: fluent-bit }
           - { target: rust-guide }

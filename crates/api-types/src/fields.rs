@@ -524,8 +524,21 @@ struct RecordSchema {
 #[serde(untagged)]
 pub enum NewHeaders {
     List(Vec<NewHeader>),
-    Object(BTreeMap<String, Option<String>>),
+    Object(HeaderObject),
 }
+
+/// The values of headers by their names.
+#[derive(Serialize)]
+pub struct HeaderObject(BTreeMap<String, Option<String>>);
+
+// Not `additionalProperties`: for nullable values in an alternative of `oneOf`, openapi-generator
+// writes Go that does not compile.
+inline_schema!(
+    HeaderObject = json!({
+        "type": "object", "additionalProperties": true,
+        "patternProperties": {"^": {"type": ["string", "null"]}},
+    })
+);
 
 /// A header of a record.
 #[derive(Serialize, ToSchema)]
@@ -542,6 +555,7 @@ pub struct NewHeader {
 // Records are written by hand, from the memory of librdkafka.
 /// A record of a topic.
 #[derive(Serialize, ToSchema)]
+#[schema(as = ConsumedRecord)]
 pub struct Record {
     topic: ApiTopicName,
     #[schema(minimum = 0)]

@@ -39,6 +39,8 @@ mod docs;
 #[cfg(test)]
 mod docs_page;
 mod gaps;
+#[cfg(test)]
+mod generator_tests;
 mod health;
 mod ingest;
 mod one_call;

@@ -106,31 +106,10 @@ fn rules_for_whole_bodies_are_described() {
     }
 }
 
-/// Checks a schema and the schemas of its fields, items and alternatives.
-fn assert_fit_for_generators(schema: &Value, path: &str) {
-    assert!(schema["default"].is_null(), "{path} has a default");
-    for keyword in ["anyOf", "oneOf", "allOf"] {
-        for part in schema[keyword].as_array().into_iter().flatten() {
-            let is_alone = schema["properties"].is_null();
-            assert!(is_alone, "{path} has {keyword} beside properties");
-            assert_fit_for_generators(part, path);
-        }
-    }
-    let fields = schema["properties"].as_object().into_iter().flatten();
-    let members = ["items", "additionalProperties"].map(|keyword| ("*", &schema[keyword]));
-    let parts = fields.map(|(name, field)| (name.as_str(), field));
-    for (name, part) in parts.chain(members).filter(|(_, part)| part.is_object()) {
-        assert_fit_for_generators(part, &format!("{path}.{name}"));
-    }
-}
-
 #[test]
-fn the_openapi_schemas_have_nothing_that_client_generators_misread() {
+fn the_schema_of_error_codes_has_all_of_them() {
     for port in [PortKind::Client, PortKind::Admin] {
         let schemas = &described_port(port)["components"]["schemas"];
-        for (name, schema) in schemas.as_object().unwrap() {
-            assert_fit_for_generators(schema, name);
-        }
         let codes = schemas["ErrorCode"]["enum"].as_array().unwrap();
         assert_eq!(codes.len(), Code::ALL.len());
     }

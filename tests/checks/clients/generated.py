@@ -33,7 +33,7 @@ polled = ok(consume, topic, body=m.ConsumeRequest(after=ok(subscribe, body=sessi
 assert polled.records[0].key == "a"
 ok(commit, topic, body=m.CommitRequest(cursor=polled.cursor))
 ok(assign, topic, body=m.AssignRequest(topics=m.AssignRequestTopics.from_dict({topic: [0]})))
-ok(seek, topic, body=m.SeekRequest(topic=topic, offset=m.LogEnd.EARLIEST))
+ok(seek, topic, body=m.SeekRequest(topic=topic, offset=m.LogEnd.LOG_END_EARLIEST))
 assert ok(position, topic).offsets[topic]["0"] == 0
 assert position.sync("nobody", client=client).code == m.ErrorCode.CONSUMER_NOT_FOUND
 

@@ -213,6 +213,7 @@ pub struct ClientRequests {
 /// Why a session does not get through its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+#[schema(as = DiagnosisCause)]
 pub enum Cause {
     KafkaUnreachable,
     KafkaError,

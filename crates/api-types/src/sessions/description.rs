@@ -33,7 +33,7 @@ impl FailedTopic {
 
 /// A session. While it is `moving`, the members that only a running session knows are `null`.
 #[derive(Serialize, ToSchema)]
-#[schema(as = Consumer)]
+#[schema(as = ConsumerDescription)]
 #[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "state": "running", "owner": "sluice-0", "epoch": 1, "generation": 1, "assignment": {"orders": [0]}, "positions": {"orders": {"0": 12}}, "committed": {"orders": {"0": 10}}, "lag": {"orders": {"0": 3}}, "idle_ms": 250, "created_at": 1704537600000i64, "options": {"auto_offset_reset": "earliest", "session_timeout_ms": 600000, "auto_commit": false, "auto_commit_interval_ms": 5000, "isolation_level": "read_committed", "key_format": "string", "value_format": "json", "protobuf_names": "json", "protobuf_defaults": false, "assignment_strategy": "cooperative-sticky", "client_id": "sluice"}}))]
 pub struct ApiConsumer {
     /// The partitions that the session holds.

@@ -4,7 +4,8 @@
 //! - A field with a default is not required, and can be `null`.
 //! - In a description, `{min}`, `{max}` and `{default}` stand for those values of the schema.
 //!
-//! Four things are written for the sake of client generators:
+//! Five things are written for the sake of client generators, and `generator_tests.rs` in `crates/api/`
+//! has more rules for names and shapes:
 //!
 //! - The schema of a response is named `…Result`. `oapi-codegen` takes the name of each operation plus
 //!   `Response` for a type of its own.
@@ -12,6 +13,8 @@
 //!   default of a type where the field has another one.
 //! - Rules between fields stand under `if`. Generators ignore this keyword, but take `anyOf`, `oneOf`
 //!   and `allOf` for the type and drop its `properties`.
+//! - Some enums name their constants in `x-enum-varnames`. In Go, openapi-generator puts the constants
+//!   of all enums into one scope.
 //! - A `pattern` names only ASCII characters, even where the node also refuses the control characters
 //!   U+0080 to U+009F. Generators copy it into their language, and no escape for these works in all.
 
@@ -30,6 +33,26 @@ const PLACEHOLDERS: [(&str, &[&str]); 3] = [
     ("{min}", &["minimum", "minLength", "minItems"]),
     ("{max}", &["maximum", "maxLength", "maxItems"]),
     ("{default}", &["default"]),
+];
+
+/// The enums that share a value with another one, so that their constants begin with their name.
+/// Adding an enum renames its constants in users' generated clients: add the newer one of two.
+const PREFIXED_ENUMS: &[&str] = &[
+    "AlertKind",
+    "CancelOutcome",
+    "CauseFilter",
+    "ClusterNodeState",
+    "Compression",
+    "DiagnosisCause",
+    "EventKind",
+    "Format",
+    "LogEnd",
+    "ProtobufNames",
+    "PushState",
+    "QueueOrder",
+    "ReplayState",
+    "ResetResult",
+    "Split",
 ];
 
 #[derive(Default)]
@@ -127,6 +150,9 @@ impl Schemas {
             let mut schema = schema.clone();
             self.complete(&mut schema);
             rename_defaults(&mut schema);
+            if PREFIXED_ENUMS.contains(&name.as_str()) {
+                name_constants(name, &mut schema);
+            }
             for (keyword, rule) in self.body_rules.get(name).into_iter().flatten() {
                 schema[keyword] = rule.clone();
             }
@@ -188,6 +214,21 @@ fn rename_defaults(schema: &mut Value) {
     if let Some(Value::Object(fields)) = keywords.get_mut("properties") {
         fields.values_mut().for_each(rename_defaults);
     }
+}
+
+/// Names the constant for `in_flight` of the enum `CancelOutcome` `CancelOutcomeInFlight`.
+fn name_constants(name: &str, schema: &mut Value) {
+    let values = schema["enum"].as_array().into_iter().flatten();
+    let constants = values.filter_map(Value::as_str).map(|value| {
+        let mut constant = name.to_owned();
+        for word in value.split(['_', '-', '.']) {
+            let mut letters = word.chars();
+            constant.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+            constant.extend(letters);
+        }
+        constant
+    });
+    schema["x-enum-varnames"] = Value::from_iter(constants);
 }
 
 fn referenced_name(schema: &Value) -> Option<&str> {

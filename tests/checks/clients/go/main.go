@@ -1,4 +1,4 @@
-// Uses the client that oapi-codegen generates:  generated-go URL TOPIC
+// Uses the client that oapi-codegen generates:  generated-go URL TOPIC [KEY]
 package main
 
 import (
@@ -29,7 +29,13 @@ func ok[Response interface{ StatusCode() int }](send func() (Response, error)) R
 
 func main() {
 	ctx, topic := context.Background(), os.Args[2]
-	client, err := api.NewClientWithResponses(os.Args[1])
+	authorize := func(_ context.Context, request *http.Request) error {
+		if len(os.Args) > 3 {
+			request.Header.Set("Authorization", "Bearer "+os.Args[3])
+		}
+		return nil
+	}
+	client, err := api.NewClientWithResponses(os.Args[1], api.WithRequestEditorFn(authorize))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,7 +1,8 @@
 //! Parses the JSON of Avro schemas.
 //!
 //! It accepts what Java clients and schema registries accept. That is more than the specification
-//! allows, but existing data must be readable. Names may have any characters, and may be used
+//! allows, but existing data must be readable. The JSON may have comments. Names may have
+//! any characters, and may be used
 //! before they are defined. A default may not fit its type, which matters only if its field is left
 //! out. A logical type is ignored if it does not fit the type that it annotates.
 
@@ -53,8 +54,11 @@ struct Parser {
 
 impl Parser {
     fn parse_text(&mut self, text: &str) -> Result<TypeId, String> {
+        let mut json = text.to_owned();
+        json_strip_comments::strip(&mut json)
+            .map_err(|_| "it is not JSON: a comment or a string is not complete")?;
         // A primitive type may be written without quotes.
-        let schema = serde_json::from_str(text).or_else(|error| match TypeKind::primitive(text) {
+        let schema = serde_json::from_str(&json).or_else(|error| match TypeKind::primitive(text) {
             Some(_) => Ok(Value::from(text)),
             None => Err(format!("it is not JSON: {error}")),
         });

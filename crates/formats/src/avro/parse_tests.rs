@@ -19,6 +19,22 @@ fn schema_with_default(of: &Value, default: &Value) -> Schema {
 }
 
 #[test]
+fn comments_are_left_out_but_not_what_looks_like_one_in_a_string() {
+    let text = r#"// An "order", für 1 €
+        {"type": "record", /* of the shop */ "name": "R", "fields": [
+            {"name": "url", "type": "string", "default": "http://a/*b*/#c"} // the last one
+        ]} // the end"#;
+    let schema = Schema::parse(text, &Vec::new()).unwrap();
+    let bytes = encoded(&schema, &json!({})).unwrap();
+    assert_eq!(
+        decoded(&schema, &bytes),
+        Some(json!({"url": "http://a/*b*/#c"}))
+    );
+    let refusal = Schema::parse(r#"/* open "string""#, &Vec::new()).unwrap_err();
+    assert!(refusal.starts_with("it is not JSON"), "{refusal}");
+}
+
+#[test]
 fn a_schema_uses_the_names_of_those_that_it_refers_to() {
     let money = json!({"type": "record", "name": "Money", "namespace": "shop", "fields": [
         {"name": "in", "type": {"type": "enum", "name": "Currency", "symbols": ["EUR", "USD"]}}]});

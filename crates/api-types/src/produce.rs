@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 
+use serde_json::value::RawValue;
 use sluice_types::{Offset, SchemaReference};
 
 use crate::prelude::*;
@@ -43,7 +44,7 @@ pub struct ApiProduceRequest {
     #[schema(min_items = 1, max_items = 10000)]
     pub records: Vec<NewRecord>,
     /// A schema with which the keys are written. It is registered first, under the subject
-    /// `key_schema`, unless it is a version of that subject already.
+    /// `key_schema`, unless it is a version of that subject already, or all records are refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = NewSchema, required = false, nullable)]
     pub register_key_schema: Option<NewSchema>,
@@ -60,12 +61,12 @@ pub struct NewRecord {
     /// The key, in the format that `key_format` names. `null` or absent is a Kafka null.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
-    pub key: Option<Value>,
+    pub key: Option<Box<RawValue>>,
     /// The value, in the format that `value_format` names. `null` or absent is a Kafka null, unless
     /// `tombstone` is `false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
-    pub value: Option<Value>,
+    pub value: Option<Box<RawValue>>,
     /// Whether the value is a Kafka null. With `false`, the value `null` is stored in `value_format`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = bool, required = false, nullable)]

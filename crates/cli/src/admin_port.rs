@@ -15,7 +15,7 @@ use sluice_runtime::{http_client_builder, root_cause};
 use super::credential::{Credential, CredentialArgs};
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
 use super::pinned_tls::{ClientFiles, pinned_client_config};
-use super::terminal::{print_stderr, print_stdout, printable, show_progress};
+use super::terminal::{print_stderr, print_stdout, printable, printable_json, show_progress};
 
 /// The URL of the admin port with the default configuration.
 const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
@@ -319,7 +319,7 @@ impl Client {
         if self.prints_json {
             // Not through a `Value`, which would round the numbers of records.
             let json = serde_json::to_string(response).expect("a response was read from JSON");
-            print_stdout(json + "\n");
+            print_stdout(printable_json(&json) + "\n");
         } else {
             print_stdout(text);
         }

@@ -15,6 +15,7 @@ use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{
     ApiFormat, ApiHeadersFormat, ApiProtobufNames, Limit, LogTime, Text,
 };
+use sluice_api_types::problem::Code;
 use sluice_api_types::streams::{
     StartOffsets, StreamPartitions, StreamStart, TopicStreamQuery, Until,
 };
@@ -25,15 +26,16 @@ use tokio::time::sleep;
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::exit_status::{EXIT_SUCCESS, EXIT_UNAVAILABLE, EXIT_VOLUME};
-use super::terminal::{print_stderr, printable};
+use super::terminal::{print_stderr, printable, printable_json};
 use super::time::{now_millis, parse_log_time, parse_offset};
 
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-With --json, keys and values are text, or base64 if they are not UTF-8, and headers are a list. This \
-copies records exactly:
+Keys and values with a schema are shown as JSON. With --json, that needs a format such as auto: by \
+default they are text, or base64 if they are not UTF-8, and headers are a list. This copies records \
+exactly:
 
   sluice follow orders --until latest --json | sluice produce copy --json")]
 pub struct Args {
@@ -57,7 +59,10 @@ pub struct Args {
     /// Begins at this offset of the partition
     #[arg(long, requires = "partition", conflicts_with = "from", value_parser = parse_offset)]
     offset: Option<Offset>,
-    /// Such as json or avro [default: JSON or text]
+    /// Such as string, avro or auto [default: by its schema, or text]
+    #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
+    key_format: Option<Format>,
+    /// Such as json, avro or auto [default: by its schema, or JSON, or text]
     #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
     value_format: Option<Format>,
     #[command(flatten)]
@@ -81,7 +86,7 @@ fn parse_end(text: &str) -> Result<LogTime, String> {
 }
 
 impl Args {
-    fn request(&self, client: &Client, after: Option<String>) -> RequestBuilder {
+    fn request(&self, client: &Client, default: Format, after: Option<String>) -> RequestBuilder {
         let reads_all = self.until.is_some() && self.last.is_none();
         let offsets = self.partition.zip(self.offset);
         let query = TopicStreamQuery {
@@ -96,9 +101,8 @@ impl Args {
                 .partition
                 .map(|number| StreamPartitions([number].into())),
             until: self.until.map(|_| Until::End),
-            key_format: None,
-            // Text keeps the exact bytes, which `produce` writes back.
-            value_format: Some(ApiFormat(self.value_format.unwrap_or(Format::String))),
+            key_format: Some(ApiFormat(self.key_format.unwrap_or(default))),
+            value_format: Some(ApiFormat(self.value_format.unwrap_or(default))),
             protobuf_names: ApiProtobufNames(ProtobufNames::Json),
             protobuf_defaults: None,
             // An object has only the last of several headers with the same name.
@@ -120,16 +124,17 @@ impl Args {
         record.timestamp >= end.as_millis()
     }
 
-    /// Names a format that the user has chosen, so that `produce` does not take its output for the bytes.
+    /// Names the formats that the user has chosen, so that `produce` does not take their output for
+    /// the bytes.
     fn json_line(&self, record: &str) -> String {
-        match self
-            .value_format
-            .map(ApiFormat)
-            .zip(record.strip_suffix('}'))
-        {
-            Some((format, members)) => format!("{members},\"value_format\":{}}}", json!(format)),
-            None => record.to_owned(),
+        let mut line = printable_json(record);
+        for (part, format) in [("key", self.key_format), ("value", self.value_format)] {
+            if let Some(format) = format.map(ApiFormat) {
+                let member = format!(",\"{part}_format\":{}", json!(format));
+                line.insert_str(line.len() - "}".len(), &member);
+            }
         }
+        line
     }
 }
 
@@ -184,9 +189,12 @@ fn record_text(record: &Record<'_>, format: Option<Format>) -> String {
     let Record {
         partition, offset, ..
     } = record;
-    let key = with_encoding(record.key.get(), record.key_encoding.as_deref());
+    let key = with_encoding(
+        &printable_json(record.key.get()),
+        record.key_encoding.as_deref(),
+    );
     let value = with_encoding(
-        &value_text(record, format),
+        &printable_json(&value_text(record, format)),
         record.value_encoding.as_deref(),
     );
     let headers = headers_text(&record.headers);
@@ -230,8 +238,7 @@ fn value_text(record: &Record<'_>, format: Option<Format>) -> String {
         && let Ok(text) = serde_json::from_str::<String>(value)
         && serde_json::from_str::<&RawValue>(&text).is_ok()
     {
-        // In valid JSON, these can only stand between tokens.
-        return text.replace(['\n', '\r', '\t'], " ");
+        return text;
     }
     value.to_owned()
 }
@@ -258,13 +265,25 @@ async fn wait_for_closed_output() {
 /// Once the stream has begun, it continues after its last line whenever a node or Kafka is unavailable.
 async fn follow(client: &Client, args: &Args) -> Result<(), Failure> {
     let mut cursor = None;
+    // Text keeps the exact bytes, which `produce` writes back.
+    let mut default = if client.prints_json {
+        Format::String
+    } else {
+        Format::Auto
+    };
     loop {
-        let request = args.request(client, cursor.clone());
+        let request = args.request(client, default, cursor.clone());
         let reading = async {
             let response = client.send(request).await?;
-            print_lines(client, args, response, &mut cursor).await
+            print_lines(client, args, default, response, &mut cursor).await
         };
         match reading.await {
+            Err(failure)
+                if default == Format::Auto
+                    && failure.has_code(Code::SchemaRegistryNotConfigured) =>
+            {
+                default = Format::String;
+            }
             Err(failure) if failure.exit_status == EXIT_UNAVAILABLE && cursor.is_some() => {
                 print_stderr(format_args!(
                     "Reconnecting: {}",
@@ -280,6 +299,7 @@ async fn follow(client: &Client, args: &Args) -> Result<(), Failure> {
 async fn print_lines(
     client: &Client,
     args: &Args,
+    default: Format,
     mut response: Response,
     cursor: &mut Option<String>,
 ) -> Result<(), Failure> {
@@ -288,7 +308,13 @@ async fn print_lines(
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(part);
             if part.ends_with(b"\n") {
-                print_line(client, args, String::from_utf8_lossy(&line).trim(), cursor)?;
+                print_line(
+                    client,
+                    args,
+                    default,
+                    String::from_utf8_lossy(&line).trim(),
+                    cursor,
+                )?;
                 line.clear();
             }
         }
@@ -299,6 +325,7 @@ async fn print_lines(
 fn print_line(
     client: &Client,
     args: &Args,
+    default: Format,
     text: &str,
     cursor: &mut Option<String>,
 ) -> Result<(), Failure> {
@@ -315,7 +342,7 @@ fn print_line(
             return Err(Failure::of_problem(problem));
         }
         Some(Event::Other) => {
-            print_stderr(text);
+            print_stderr(printable_json(text));
             return Ok(());
         }
     };
@@ -325,7 +352,8 @@ fn print_line(
     let output = if client.prints_json {
         args.json_line(text)
     } else {
-        record_text(&record, args.value_format)
+        let decoded = Some(default).filter(|format| *format != Format::String);
+        record_text(&record, args.value_format.or(decoded))
     };
     writeln!(stdout(), "{output}").map_err(|error| match error.kind() {
         // As in `sluice follow orders | head`.

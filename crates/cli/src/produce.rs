@@ -7,14 +7,16 @@ use reqwest::StatusCode;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use serde_json::value::RawValue;
-use sluice_api_types::fields::ProduceFormat;
+use serde_json::value::{RawValue, to_raw_value};
+use sluice_api_types::errors::parse_field;
+use sluice_api_types::fields::{ApiFormat, ProduceFormat, SchemaName, Text};
 use sluice_api_types::produce::{ApiProduceRequest, NewRecord, ProduceQuery, ProduceResponse};
-use sluice_types::{Format, TopicName};
+use sluice_types::{Format, SchemaRef, TopicName};
 use tokio::time::sleep;
 
 use super::admin_port::{AdminPort, Client, Failure};
 use super::exit_status::{EXIT_REFUSED, EXIT_USAGE};
+use super::table::plain;
 use super::terminal::show_progress;
 
 /// The most bytes of a request's lines, beyond its first one.
@@ -27,7 +29,11 @@ const MAX_RETRIES: usize = 60;
 #[command(after_help = "\
 With --json, each line is a record as `sluice follow --json` prints it, such as \
 {\"key\":\"a\",\"value\":\"text\"}. It keeps its key, value, headers and timestamp. A key or value that is \
-not a string is stored as its JSON, and null is a Kafka null.")]
+not a string is stored as its JSON, and null is a Kafka null.
+
+With a format that has schemas, keys or values are JSON:
+
+  echo '{\"order_id\": 7}' | sluice produce orders --value-format avro")]
 pub struct Args {
     topic: TopicName,
     /// The text between the key and the value in each line [default: no keys]
@@ -36,8 +42,73 @@ pub struct Args {
     /// Writes each record to the partition that its line names [default: its key decides]
     #[arg(long, requires = "json")]
     keep_partitions: bool,
+    /// string, json, binary, avro, protobuf or json_schema
+    #[arg(long, value_name = "FORMAT", default_value = "string", value_parser = parse_format)]
+    key_format: Format,
+    /// The same for values
+    #[arg(long, value_name = "FORMAT", default_value = "string", value_parser = parse_format)]
+    value_format: Format,
+    /// A subject or an id [default: the subject TOPIC-key]
+    #[arg(long, value_name = "SCHEMA")]
+    key_schema: Option<SchemaRef>,
+    /// A subject or an id [default: the subject TOPIC-value]
+    #[arg(long, value_name = "SCHEMA")]
+    value_schema: Option<SchemaRef>,
+    /// The Protobuf message type of keys [default: the first one]
+    #[arg(long, value_name = "NAME")]
+    key_message_type: Option<String>,
+    /// The Protobuf message type of values [default: the first one]
+    #[arg(long, value_name = "NAME")]
+    value_message_type: Option<String>,
     #[command(flatten)]
     pub(super) port: AdminPort,
+}
+
+fn parse_format(text: &str) -> Result<Format, String> {
+    parse_field(text.into()).map(|ProduceFormat(format)| format)
+}
+
+/// The formats in which the records are written.
+#[derive(Clone, Copy)]
+struct Formats {
+    key: Format,
+    value: Format,
+}
+
+/// Whether keys or values of this format are any JSON, and not a text.
+fn is_json(format: Format) -> bool {
+    !matches!(format, Format::String | Format::Binary)
+}
+
+/// Returns a key or value that is given as text, as the request has it. `part` is its name.
+fn from_text(part: &str, text: &str, format: Format) -> Result<Box<RawValue>, String> {
+    let json = if is_json(format) {
+        serde_json::from_str(text)
+    } else {
+        to_raw_value(text)
+    };
+    json.map_err(|error| format!("has a {part} that is not JSON: {error}"))
+}
+
+/// Does the same for a member of a line of JSON.
+fn from_json(part: &str, json: &RawValue, format: Format) -> Result<Box<RawValue>, String> {
+    if is_json(format) || json.get().starts_with('"') {
+        return Ok(json.to_owned());
+    }
+    from_text(part, json.get(), format)
+}
+
+/// Refuses a key or value that `follow` has converted to something else than the format expects.
+fn check_format(part: &str, read_as: Option<ApiFormat>, format: Format) -> Result<(), String> {
+    match read_as {
+        Some(ApiFormat(read)) if read != format && !(is_json(read) && is_json(format)) => {
+            Err(format!(
+                "has a {part} that was converted to {}: add --{part}-format, or run `sluice follow` without --{part}-format",
+                plain(ApiFormat(read))
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A line of the input with `--json`.
@@ -47,10 +118,11 @@ struct JsonRecord<'a> {
     #[serde(borrow)]
     key: Option<&'a RawValue>,
     key_encoding: Option<String>,
+    key_format: Option<ApiFormat>,
     #[serde(borrow)]
     value: Option<&'a RawValue>,
     value_encoding: Option<String>,
-    value_format: Option<String>,
+    value_format: Option<ApiFormat>,
     tombstone: Option<bool>,
     headers: Option<Value>,
     all_headers: Option<Value>,
@@ -63,6 +135,10 @@ struct JsonRecord<'a> {
     _offset: Option<IgnoredAny>,
     #[serde(rename = "cursor")]
     _cursor: Option<IgnoredAny>,
+    #[serde(rename = "key_schema")]
+    _key_schema: Option<IgnoredAny>,
+    #[serde(rename = "value_schema")]
+    _value_schema: Option<IgnoredAny>,
     #[serde(rename = "key_error")]
     _key_error: Option<IgnoredAny>,
     #[serde(rename = "value_error")]
@@ -70,28 +146,30 @@ struct JsonRecord<'a> {
 }
 
 /// Returns the record for a line of JSON, or what is wrong with the line.
-fn json_record(line: &str, keeps_partition: bool) -> Result<NewRecord, String> {
+fn json_record(line: &str, formats: Formats, keeps_partition: bool) -> Result<NewRecord, String> {
     let record: JsonRecord<'_> =
         serde_json::from_str(line).map_err(|error| format!("is not a record: {error}"))?;
-    if let Some(format) = record.value_format.filter(|it| it != "string") {
-        return Err(format!(
-            "has a value that was converted to {format}: run `sluice follow` without --value-format"
-        ));
-    }
-    let text = |json: &RawValue| {
-        serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned())
-    };
+    check_format("key", record.key_format, formats.key)?;
+    check_format("value", record.value_format, formats.value)?;
+    let mut tombstone = None;
     let value = match (record.value, record.tombstone) {
         (Some(_), Some(true)) => return Err("is a tombstone, but has a value".to_owned()),
-        (None, Some(false)) => Some("null".to_owned()),
-        (value, _) => value.map(text),
+        (Some(value), _) => Some(from_json("value", value, formats.value)?),
+        (None, Some(false)) if !is_json(formats.value) => {
+            Some(from_text("value", "null", formats.value)?)
+        }
+        (None, flag) => {
+            // Only these records need it, and a node of version 0.1.0 would refuse it in all others.
+            tombstone = flag.filter(|is_tombstone| !is_tombstone || record.key.is_none());
+            None
+        }
     };
+    let key = record.key.map(|key| from_json("key", key, formats.key));
     Ok(NewRecord {
-        key: record.key.map(text).map(Value::String),
+        key: key.transpose()?,
         key_encoding: record.key_encoding,
-        value: value.map(Value::String),
-        // Only this record needs it, and a node of version 0.1.0 would refuse it in all others.
-        tombstone: record.tombstone.filter(|it| *it && record.key.is_none()),
+        value,
+        tombstone,
         value_encoding: record.value_encoding,
         headers: record.headers,
         all_headers: record.all_headers,
@@ -107,17 +185,21 @@ fn json_record(line: &str, keeps_partition: bool) -> Result<NewRecord, String> {
 }
 
 /// Returns the record for a line of text, or what is wrong with the line.
-fn text_record(line: &str, key_separator: Option<&str>) -> Result<NewRecord, String> {
+fn text_record(
+    line: &str,
+    formats: Formats,
+    key_separator: Option<&str>,
+) -> Result<NewRecord, String> {
     let Some(separator) = key_separator else {
         return Ok(NewRecord {
-            value: Some(line.into()),
+            value: Some(from_text("value", line, formats.value)?),
             ..NewRecord::default()
         });
     };
     let (key, value) = line.split_once(separator).ok_or("has no key separator")?;
     Ok(NewRecord {
-        key: Some(key.into()),
-        value: Some(value.into()),
+        key: Some(from_text("key", key, formats.key)?),
+        value: Some(from_text("value", value, formats.value)?),
         ..NewRecord::default()
     })
 }
@@ -126,18 +208,22 @@ fn text_record(line: &str, key_separator: Option<&str>) -> Result<NewRecord, Str
 pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(BATCH_BYTES, stdin());
     let mut written = 0;
+    let formats = Formats {
+        key: args.key_format,
+        value: args.value_format,
+    };
     let to_record = |line: &str| {
         if client.prints_json {
-            json_record(line, args.keep_partitions)
+            json_record(line, formats, args.keep_partitions)
         } else {
-            text_record(line, args.key_separator.as_deref())
+            text_record(line, formats, args.key_separator.as_deref())
         }
     };
     loop {
         let batch = async {
             let records = read_batch(&mut input, to_record, written)?;
             let count = records.len();
-            write(client, &args.topic, records, written).await?;
+            write(client, args, records, written).await?;
             Ok::<_, Failure>(count)
         };
         match batch.await {
@@ -178,7 +264,7 @@ fn read_batch(
 
 async fn write(
     client: &Client,
-    topic: &TopicName,
+    args: &Args,
     records: Vec<NewRecord>,
     before: usize,
 ) -> Result<(), Failure> {
@@ -186,14 +272,14 @@ async fn write(
         return Ok(());
     }
     let query = ProduceQuery {
-        key_format: Some(ProduceFormat(Format::String)),
-        value_format: ProduceFormat(Format::String),
+        key_format: Some(ProduceFormat(args.key_format)),
+        value_format: ProduceFormat(args.value_format),
         compression: None,
         is_async: None,
-        key_schema: None,
-        value_schema: None,
-        key_message_type: None,
-        value_message_type: None,
+        key_schema: args.key_schema.clone().map(SchemaName),
+        value_schema: args.value_schema.clone().map(SchemaName),
+        key_message_type: args.key_message_type.clone().map(Text),
+        value_message_type: args.value_message_type.clone().map(Text),
     };
     let body = ApiProduceRequest {
         records,
@@ -202,7 +288,7 @@ async fn write(
     };
     let mut retries = 0..MAX_RETRIES;
     let response = loop {
-        let request = client.post(&["api", "topics", topic.as_str(), "produce"]);
+        let request = client.post(&["api", "topics", args.topic.as_str(), "produce"]);
         match client
             .fetch::<ProduceResponse>(request.query(&query).json(&body))
             .await
@@ -242,6 +328,11 @@ mod tests {
 
     use super::*;
 
+    const TEXTS: Formats = Formats {
+        key: Format::String,
+        value: Format::String,
+    };
+
     #[test]
     fn a_batch_has_the_lines_that_have_arrived() {
         let parts = b"a=1\nb=2=3\r\nc"
@@ -249,7 +340,13 @@ mod tests {
             .chain(&b"=4\n"[..])
             .chain(&b"d"[..]);
         let mut input = BufReader::new(parts);
-        let mut next = |before| read_batch(&mut input, |line| text_record(line, Some("=")), before);
+        let mut next = |before| {
+            read_batch(
+                &mut input,
+                |line| text_record(line, TEXTS, Some("=")),
+                before,
+            )
+        };
         let expected = json!([{"key": "a", "value": "1"}, {"key": "b", "value": "2=3"}]);
         assert_eq!(json!(next(0).unwrap()), expected);
         assert_eq!(json!(next(2).unwrap()), json!([{"key": "c", "value": "4"}]));
@@ -261,11 +358,36 @@ mod tests {
     fn a_line_of_json_is_a_record_or_is_refused() {
         let line = r#"{"key":7,"value":{"total":1.50},"partition":3,"offset":9}"#;
         let expected = json!({"key": "7", "value": r#"{"total":1.50}"#, "partition": 3});
-        assert_eq!(json!(json_record(line, true).unwrap()), expected);
-        assert!(json_record(line, false).unwrap().partition.is_none());
-        let refusal = |line| json_record(line, false).unwrap_err();
+        assert_eq!(json!(json_record(line, TEXTS, true).unwrap()), expected);
+        assert!(json_record(line, TEXTS, false).unwrap().partition.is_none());
+        let refusal = |line| json_record(line, TEXTS, false).unwrap_err();
         assert!(refusal(r#"{"total":1}"#).contains("unknown field `total`"));
         let converted = r#"{"value":"AA==","value_format":"binary"}"#;
         assert!(refusal(converted).contains("without --value-format"));
+    }
+
+    #[test]
+    fn with_a_schema_a_value_is_json_whose_numbers_are_not_rounded() {
+        let formats = Formats {
+            value: Format::Avro,
+            ..TEXTS
+        };
+        let sent =
+            |record: Result<NewRecord, String>| serde_json::to_string(&record.unwrap()).unwrap();
+        let expected = r#"{"key":"7","value":{"total":0.12345678901234567890}}"#;
+        let text = r#"7={"total":0.12345678901234567890}"#;
+        assert_eq!(sent(text_record(text, formats, Some("="))), expected);
+        let followed = r#"{"key":"7","value":{"total":0.12345678901234567890},"value_schema":{"id":1},"value_format":"auto"}"#;
+        assert_eq!(sent(json_record(followed, formats, false)), expected);
+        let null = r#"{"value":null,"tombstone":false}"#;
+        assert_eq!(
+            sent(json_record(null, formats, false)),
+            r#"{"tombstone":false}"#
+        );
+        let refusal = text_record("text", formats, None).unwrap_err();
+        assert!(
+            refusal.starts_with("has a value that is not JSON"),
+            "{refusal}"
+        );
     }
 }

@@ -135,9 +135,9 @@ mod tests {
             .text("TOPICS", |row| &row.1)
             .number("BEHIND", |row| row.2.map(duration));
         let expected = "\
-ID     TOPICS  BEHIND
-a?[2J  x,y       61 s
-b                   -
+ID          TOPICS  BEHIND
+a\\u001b[2J  x,y       61 s
+b                        -
 ";
         assert_eq!(table.render(), expected);
     }

@@ -67,7 +67,50 @@ pub(super) fn confirm(question: &str, has_yes: bool) -> Result<(), Failure> {
     }
 }
 
-/// Replaces control characters, with which a text from a stranger could control the terminal.
+/// Whether a character of a stranger's text could control the terminal, or end a line.
+fn needs_escape(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}')
+}
+
+/// Returns a text as one line, with its control characters escaped as in JSON.
 pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
+    let mut line = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\n' => line.push_str("\\n"),
+            '\r' => line.push_str("\\r"),
+            '\t' => line.push_str("\\t"),
+            _ if needs_escape(letter) => line += &format!("\\u{:04x}", u32::from(letter)),
+            _ => line.push(letter),
+        }
+    }
+    line
+}
+
+/// Returns the same JSON as one line without control characters. The JSON of records is passed on as
+/// it was stored, so it can have line breaks between its tokens, and DEL or C1 codes in its strings.
+pub(super) fn printable_json(json: &str) -> String {
+    printable(&json.replace(['\n', '\r', '\t'], " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn a_text_becomes_one_line_without_control_characters() {
+        let text = "a\r\n\tb\u{1b}[2J\u{7f}\u{9b}\u{2028}é";
+        assert_eq!(printable(text), r"a\r\n\tb\u001b[2J\u007f\u009b\u2028é");
+    }
+
+    #[test]
+    fn json_becomes_one_line_and_keeps_its_value() {
+        let json = "{\r\n\t\"a\\n\\\\\u{9b}\u{7f}\u{2029}\": 1.50}";
+        let line = printable_json(json);
+        assert_eq!(line, r#"{   "a\n\\\u009b\u007f\u2029": 1.50}"#);
+        let parse = |text| serde_json::from_str::<Value>(text).unwrap();
+        assert_eq!(parse(&line), parse(json));
+    }
 }

@@ -25,7 +25,6 @@ mod filter_rule;
 mod grant;
 mod kafka_login;
 mod key;
-mod pattern;
 mod pattern_list;
 mod pattern_template;
 #[cfg(test)]
@@ -58,7 +57,6 @@ pub use file::{KafkaUser, Mistake, Mistakes};
 pub use grant::{Grant, Validity};
 pub use kafka_login::{LoginDigest, read_kafka_token};
 pub use key::{ApiKey, KeyHash};
-pub use pattern::{InvalidPattern, Pattern};
 pub use pattern_list::PatternList;
 pub use rate::{InvalidRate, Rate};
 pub use rights::{RequiredRights, Rights, RoleList, RoleRights};
@@ -66,6 +64,7 @@ pub use rules::{Identity, Mode, Rules};
 pub use sealing::SealingKeys;
 pub use secure_url::{InvalidUrl, SecureUrl};
 pub use signer::{SignatureScheme, Signing};
+pub use sluice_types::{InvalidPattern, Pattern};
 pub use ticket::TicketKeys;
 pub use token::{
     CLOCK_LEEWAY, InvalidKeySet, InvalidToken, InvalidTokenClaimPath, Issuer, KeySet,

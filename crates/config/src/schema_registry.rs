@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use reqwest::Url;
 use sluice_formats::{
-    SchemaRegistryConfig, SchemaRegistryCredentials, WorkerConfig, check_certificates,
+    SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics, WorkerConfig, check_certificates,
 };
+use sluice_types::{Pattern, QueueName, TopicName};
 use toml::Value;
 
 use crate::key::Kind;
@@ -38,6 +39,10 @@ section! {
         timeout: Duration = duration("100ms"..="25s").without_example().default("5s"),
         /// How long the latest version of a subject is cached.
         latest_ttl: Duration = duration("1s"..="1h").without_example().default("10s"),
+        /// The topics whose values must fit the subject `<topic>-value`. Plain JSON is converted.
+        required_for_values: Vec<Pattern> = topics().optional(vec!["orders", "payments.*"]).or_empty(),
+        /// The topics whose keys must fit the subject `<topic>-key`.
+        required_for_keys: Vec<Pattern> = topics().optional(vec!["orders"]).or_empty(),
     }
 }
 
@@ -56,6 +61,21 @@ fn parse_url(value: &Value) -> Option<Url> {
         && url.query().is_none()
         && url.fragment().is_none();
     (is_http && has_no_extras).then_some(url)
+}
+
+fn topics() -> Kind<Vec<Pattern>> {
+    let allowed = "names of topics, each of which can end with *, but not with .dead-letters";
+    list(allowed, parse_topics)
+}
+
+fn parse_topics(value: &Value) -> Option<Pattern> {
+    let pattern: Pattern = value.as_str()?.trim().parse().ok()?;
+    let is_topic = |name: &str| name.parse::<TopicName>().is_ok();
+    let can_match = match &pattern {
+        Pattern::Exact(name) => is_topic(name) && !name.ends_with(QueueName::DEAD_LETTER_SUFFIX),
+        Pattern::Prefix(prefix) => prefix.is_empty() || is_topic(prefix),
+    };
+    can_match.then_some(pattern)
 }
 
 fn username() -> Kind<String> {
@@ -81,6 +101,10 @@ pub(crate) fn parse(
     if keys.url.is_empty() && (keys.username.is_some() || password.is_some() || token.is_some()) {
         section.add_error("url", "is missing, but there are credentials for it");
     }
+    let has_topics = !keys.required_for_values.is_empty() || !keys.required_for_keys.is_empty();
+    if keys.url.is_empty() && has_topics {
+        section.add_error("url", "is missing, but topics require their schema");
+    }
     let credentials =
         credentials(keys.username, password, token).unwrap_or_else(|(key, reason)| {
             section.add_error(key, reason);
@@ -105,6 +129,8 @@ pub(crate) fn parse(
             memory_bytes: limits.schema_bytes,
             cpu_seconds: 5,
         },
+        required_for_keys: SchemaTopics(keys.required_for_keys),
+        required_for_values: SchemaTopics(keys.required_for_values),
     })
 }
 

@@ -361,6 +361,23 @@ fn a_schema_registry_has_urls_and_one_kind_of_credentials() {
 }
 
 #[test]
+fn topics_require_their_schema_by_name_or_prefix_but_not_dead_letters() {
+    let url = ("SLUICE_SCHEMA_REGISTRY__URL", "http://registry");
+    let required = |topics| ("SLUICE_SCHEMA_REGISTRY__REQUIRED_FOR_VALUES", topics);
+    let config = parse("", &[KAFKA, url, required("orders, shop.*")]).unwrap();
+    let topics = &config.schema_registry.as_ref().unwrap().required_for_values;
+    let names = ["orders", "orders-2", "shop.carts", "shop.jobs.dead-letters"];
+    let is_required = names.map(|name| topics.contains(&name.parse().unwrap()));
+    assert_eq!(is_required, [true, false, true, false]);
+    for wrong in ["a b", "*.orders", "jobs.dead-letters"] {
+        let errors = parse_errors("", &[KAFKA, url, required(wrong)]);
+        assert!(errors.contains("names of topics"), "{wrong}: {errors}");
+    }
+    let errors = parse_errors("", &[KAFKA, required("orders")]);
+    assert!(errors.starts_with("schema_registry.url: "), "{errors}");
+}
+
+#[test]
 fn addresses_and_files_of_a_schema_registry_are_checked() {
     for wrong in [
         "registry:8081",

@@ -25,7 +25,8 @@ mod worker;
 
 pub use error::Error;
 pub use input::{
-    HeadersError, MissingSchema, SchemaChoice, SerializeError, Serializer, read_headers,
+    HeadersError, MissingSchema, RequiredSubject, SchemaChoice, SerializeError, Serializer,
+    read_headers,
 };
 pub use json::{
     DetachedRecord, KnownSchemas, PayloadWriter, RecordEncoder, filtered_key, has_key_schema,
@@ -35,8 +36,8 @@ pub use json::{
 pub use output_format::{HeadersFormat, JsonDialect, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema, tree_bytes};
 pub use schema_registry::{
-    CachedSchemaRegistry, RegisteredSchema, RegistrationError, SchemaDefinition, SchemaDocument,
-    SchemaError, SchemaQuery, SchemaReference, SchemaRegistryConfig, SchemaRegistryCredentials,
-    check_certificates,
+    CachedSchemaRegistry, RegisteredSchema, Registration, RegistrationError, SchemaDefinition,
+    SchemaDocument, SchemaDraft, SchemaError, SchemaQuery, SchemaReference, SchemaRegistryConfig,
+    SchemaRegistryCredentials, SchemaTopics, check_certificates,
 };
 pub use worker::{WORKER_VARIABLE, WorkerConfig, run_worker};

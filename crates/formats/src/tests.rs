@@ -115,6 +115,8 @@ pub(crate) async fn serve_with(
         cache_bytes,
         text_bytes: 16 * SchemaRegistryConfig::LOAD_BYTES,
         workers,
+        required_for_keys: Default::default(),
+        required_for_values: Default::default(),
     };
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -171,7 +173,7 @@ pub(crate) async fn serialize(
 ) -> Result<Result<Vec<u8>, SerializeError>, Error> {
     let json = json.as_bytes();
     let limit = 1 << 20;
-    if !serializer.needs_worker(json, limit) {
+    if !serializer.needs_worker(json, headers, limit) {
         return Ok(serializer
             .serialize(json, false, headers, limit)
             .map(|it| it.to_vec()));

@@ -23,6 +23,9 @@ pub struct InvalidQueueName;
 pub struct QueueName(GroupId);
 
 impl QueueName {
+    /// How the name of a default dead-letter topic ends.
+    pub const DEAD_LETTER_SUFFIX: &str = ".dead-letters";
+
     /// The limit on the number of characters. The names of a queue's own topics are longer, and
     /// must stay within [`TopicName::MAX_LEN`].
     pub const MAX_LEN: usize = 200;

@@ -4,10 +4,12 @@
 //! records.rs  formats, nulls, headers, transactions and compression in responses
 //! avro/       Avro with a real schema registry
 //! schemas.rs  Protobuf, JSON Schema and `auto` in all APIs; registering and looking up
+//! required.rs topics that require their schema
 //! limits.rs   conversions that need much memory
 //! ```
 
 mod avro;
 mod limits;
 mod records;
+mod required;
 mod schemas;

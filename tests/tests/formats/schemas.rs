@@ -16,7 +16,7 @@ const ORDER: &str = r#"syntax = "proto3"; package shop; import "money.proto";
     message Note { string text = 1; }
     message Order { int32 order_id = 1; common.Money total = 2; }"#;
 
-async fn create_topic(prefix: &str) -> String {
+pub(super) async fn create_topic(prefix: &str) -> String {
     let topic = unique(prefix);
     let kafka = TestKafka::shared().await;
     kafka.create_topic(&topic, 1).await.unwrap();
@@ -35,7 +35,11 @@ async fn register(
     client.produce(topic, query, body).await
 }
 
-async fn look_up(client: &ApiClient, query: &str) -> ApiResult {
+pub(super) async fn register_schema(client: &ApiClient, body: Value) -> ApiResult {
+    client.call(Method::POST, "/api/schemas", body).await
+}
+
+pub(super) async fn look_up(client: &ApiClient, query: &str) -> ApiResult {
     let path = format!("/api/schemas?schema={query}");
     client.call(Method::GET, &path, ()).await
 }
@@ -202,6 +206,122 @@ async fn schemas_are_registered_once_looked_up_and_enforced() {
 }
 
 #[tokio::test]
+async fn a_schema_is_registered_or_only_checked_without_a_record() {
+    let client = node().await.client();
+    let subject = unique("money");
+    let send = async |schema: &str, dry_run: bool| {
+        let body =
+            json!({"subject": subject, "format": "protobuf", "schema": schema, "dry_run": dry_run});
+        register_schema(&client, body).await
+    };
+    let checked = send(MONEY, true).await.expect(200);
+    assert_eq!(
+        json!([checked["id"], checked["version"]]),
+        json!([null, null])
+    );
+    look_up(&client, &subject).await.expect(404);
+
+    let first = send(MONEY, false).await.expect(200);
+    assert_eq!(
+        first.json,
+        look_up(&client, &subject).await.expect(200).json
+    );
+    let registry = TestSchemaRegistry::shared().await;
+    registry.require_compatibility(&subject).await;
+    for dry_run in [true, false] {
+        assert_eq!(send(MONEY, dry_run).await.expect(200).json, first.json);
+        for wrong in ["message {", &MONEY.replace("int64", "string")] {
+            send(wrong, dry_run)
+                .await
+                .expect_problem(422, "schema_refused");
+        }
+    }
+    let extended = MONEY.replace("= 1;", "= 1; string currency = 2;");
+    send(&extended, true).await.expect(200);
+    assert_eq!(look_up(&client, &subject).await.expect(200)["version"], 1);
+    assert_eq!(send(&extended, false).await.expect(200)["version"], 2);
+
+    let references = json!([{"name": "money.proto", "subject": subject, "version": 1}]);
+    let body = json!({"subject": unique("orders"), "format": "protobuf", "schema": ORDER, "references": references});
+    let registered = register_schema(&client, body).await.expect(200);
+    assert_eq!(registered["version"], 1);
+    let commented = "// A count.\n\"long\"";
+    let body = json!({"subject": unique("counts"), "format": "avro", "schema": commented});
+    register_schema(&client, body).await.expect(200);
+    let body = json!({"subject": "7", "format": "json", "schema": "{}", "references": [{}]});
+    let refused = register_schema(&client, body).await;
+    let refused = refused.expect_problem(422, "invalid_field");
+    let fields = all(refused["errors"].as_array().unwrap(), "field");
+    assert_eq!(fields, json!(["subject", "format", "references"]));
+}
+
+#[tokio::test]
+async fn a_request_whose_records_are_all_refused_registers_nothing() {
+    let client = node().await.client();
+    let topic = create_topic("orders").await;
+    let long = "\"long\"";
+    let query = [("key_format", "avro"), ("value_format", "avro")];
+    let produce = async |topic: &str, records: Value| {
+        let schema = json!({"schema": long});
+        let body = json!({"register_key_schema": schema, "register_value_schema": schema, "records": records});
+        client.produce(topic, &query, body).await
+    };
+    let wrong =
+        json!([{"key": 1, "value": "a"}, {"key": "a", "value": 1}, {"value": 1, "partition": 9}]);
+    let refused = produce(&topic, wrong).await;
+    let refused = refused.expect_problem(422, "schema_mismatch");
+    assert_eq!(
+        refused["offsets"][2]["error"]["code"],
+        "partition_not_found"
+    );
+    let missing = unique("missing");
+    let refused = produce(&missing, json!([{"value": 1}])).await;
+    assert_eq!(refused.code(), Some("topic_not_found"));
+
+    let body = json!({"key_schema": long, "value_schema": long, "records": [{"key": 1, "value": 1}, {"value": "a"}]});
+    let request = client.request(Method::POST, &format!("/topics/{topic}"));
+    let request = request.header("content-type", "application/vnd.kafka.avro.v2+json");
+    client
+        .send(request.body(body.to_string()))
+        .await
+        .expect(422);
+    let clusters = client
+        .call(Method::GET, "/v3/clusters", ())
+        .await
+        .expect(200);
+    let cluster = clusters["data"][0]["cluster_id"].as_str().unwrap();
+    let path = format!("/v3/clusters/{cluster}/topics/{topic}/records");
+    let part = |data| json!({"type": "AVRO", "schema": long, "data": data});
+    let body = json!({"key": part(json!(1)), "value": part(json!("a"))});
+    let line = client.call(Method::POST, &path, body).await.response();
+    assert!(line.text.contains("does not fit"), "{}", line.text);
+    for subject in [
+        format!("{topic}-key"),
+        format!("{topic}-value"),
+        format!("{missing}-value"),
+    ] {
+        look_up(&client, &subject).await.expect(404);
+    }
+
+    // The key's schema would be accepted, but the value's is not compatible.
+    let other = create_topic("orders").await;
+    let registry = TestSchemaRegistry::shared().await;
+    registry
+        .register(&format!("{other}-value"), &json!("string"))
+        .await;
+    registry
+        .require_compatibility(&format!("{other}-value"))
+        .await;
+    let refused = produce(&other, json!([{"key": 1, "value": 1}])).await;
+    refused.expect_problem(422, "schema_refused");
+    look_up(&client, &format!("{other}-key")).await.expect(404);
+
+    let written = produce(&topic, json!([{"value": "a"}, {"key": 1, "value": 1}])).await;
+    assert_eq!(written.expect(200)["failed"], 1);
+    look_up(&client, &format!("{topic}-key")).await.expect(200);
+}
+
+#[tokio::test]
 async fn records_with_ids_in_headers_are_read_and_copied() {
     let client = node().await.client();
     let kafka = TestKafka::shared().await;
@@ -319,6 +439,19 @@ async fn registering_and_looking_up_need_their_rights() {
     let query = [("value_format", "protobuf")];
     let records = json!({"records": [{"value": {}}]});
     writer.produce(&topic, &query, records).await.expect(200);
+
+    let mut body = json!({"subject": subject, "format": "protobuf", "schema": MONEY});
+    register_schema(&owner, body.clone()).await.expect(200);
+    register_schema(&auditor, body.clone()).await.expect(403);
+    body["dry_run"] = true.into();
+    register_schema(&auditor, body.clone()).await.expect(200);
+    register_schema(&writer, body.clone()).await.expect(403);
+    body["references"] = json!([{"name": "a.proto", "subject": "billing-value", "version": 1}]);
+    let refused = register_schema(&owner, body).await.expect(403);
+    assert_eq!(
+        refused["missing"],
+        json!([{"view_schemas": "billing-value"}])
+    );
 
     let id = look_up(&owner, &subject).await.expect(200)["id"].to_string();
     look_up(&auditor, &id).await.expect(200);

@@ -32,7 +32,7 @@ impl Shell<'_> {
     }
 
     /// Returns the exit status, and both outputs with single spaces between words.
-    async fn pipe(&self, input: &str, line: &str) -> (i32, String) {
+    pub(crate) async fn pipe(&self, input: &str, line: &str) -> (i32, String) {
         let mut child = self.spawn(line).await;
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).await.unwrap();

@@ -166,8 +166,8 @@ pub struct AuditedRequest<'a> {
     /// The node that was drained, removed or given a queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<NodeName>,
-    /// Which messages of a queue the request is about. It has no keys and no reasons. A request
-    /// with a selection gets a line of its own, whatever its action is.
+    /// Which messages of a queue, or which schema, the request is about. It has no keys and no
+    /// reasons. A request with a selection gets a line of its own, whatever its action is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selection: Option<serde_json::Value>,
     /// The partitions in which the offsets of a group were reset, each with its offsets and its result.
@@ -246,6 +246,8 @@ pub enum AuditedAction {
     ChangeBroker,
     CreateAcls,
     DeleteAcls,
+    /// Registers a schema, or only checks it.
+    RegisterSchema,
     /// Writes records.
     Produce,
     /// Writes records in a transaction, which may also commit.
@@ -309,6 +311,7 @@ impl AuditedAction {
             | Self::ChangeBroker
             | Self::CreateAcls
             | Self::DeleteAcls
+            | Self::RegisterSchema
             | Self::Drain
             | Self::Undrain
             | Self::Remove => ActionKind::Change,

@@ -159,7 +159,7 @@ codes! {
             action: "Set one on all nodes, or send the credential in a header.",
         }
         SchemaNotFound = "schema_not_found", 422, "The schema cannot be used", Client, Refused {
-            cause: "The schema that `schema` and `parameter` name is missing from the registry, has another format, is invalid, lacks the message type, or has a rule that writers must run.",
+            cause: "The schema that `schema` and `parameter` name is missing from the registry, has another format, is invalid, lacks the message type, is not in the subject that the topic requires, or has a rule that writers must run.",
             action: "Register the schema, or correct `key_schema` or `value_schema`. A new version can take 10 s (`schema_registry.latest_ttl`) to be noticed.",
         }
         SchemaRefused = "schema_refused", 422, "The schema is refused", Client, Refused {
@@ -171,7 +171,7 @@ codes! {
             action: "Correct the request as `detail` says.",
         }
         SchemaMismatch = "schema_mismatch", 422, "A value does not fit its schema", Client, Refused {
-            cause: "A key or value does not match its [schema](../guides/schemas.md).",
+            cause: "A key or value does not match its [schema](../guides/schemas.md), or the subject that its topic requires.",
             action: "Correct it at the position that `detail` gives.",
         }
         InvalidRecord = "invalid_record", 422, "A record is invalid", Client, Refused {

@@ -130,6 +130,8 @@ pub(super) struct Mapping {
     pub(super) array_pointer: Option<JsonPointer>,
     pub(super) key: Option<Bytes>,
     pub(super) key_pointer: Option<JsonPointer>,
+    /// Whether keys are JSON, for a topic that converts them with their schema.
+    pub(super) has_json_keys: bool,
     /// The headers that are the same for all records.
     pub(super) headers: RecordHeaders,
     pub(super) header_pointers: Vec<(String, JsonPointer)>,
@@ -181,6 +183,7 @@ impl Mapping {
             array_pointer: None,
             key: None,
             key_pointer: None,
+            has_json_keys: false,
             headers: RecordHeaders::default(),
             header_pointers: Vec::new(),
             compression: None,

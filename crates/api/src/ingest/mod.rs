@@ -58,7 +58,7 @@ operation! {
     response_type: Other,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
         TopicNotFound, RecordTooLarge, InvalidRecord, KafkaFeatureMissing, PartlyWritten,
-        ShuttingDown, OutcomeUnknown,
+        SchemaNotFound, SchemaMismatch, SchemaRegistryUnavailable, ShuttingDown, OutcomeUnknown,
     ]],
     query: IngestQuery,
     openapi: {
@@ -114,6 +114,8 @@ impl Input for Ingest {
         );
         let (body, buffered_bytes) = request.read_any_body().await?;
         let mut mapping = mapping?;
+        let schemas = request.state().kafka.schemas.as_ref();
+        mapping.has_json_keys = schemas.is_some_and(|it| it.is_required_for_keys(&topic));
         let limits = &request.state().config.limits;
         let token = mapping.validation_token.take();
         if let Some(challenge) = Challenge::find(token, request.headers(), &body)? {

@@ -91,8 +91,12 @@ impl Records {
             _ => None,
         };
         let text = |pointer| text_at(json?, pointer);
-        let key = mapping.key_pointer.as_ref().and_then(text).map(Bytes::from);
-        let key = key.or_else(|| mapping.key.clone());
+        let key = if mapping.has_json_keys {
+            json_key(mapping, json)
+        } else {
+            let key = mapping.key_pointer.as_ref().and_then(text).map(Bytes::from);
+            key.or_else(|| mapping.key.clone())
+        };
         let mut headers = mapping.headers.clone();
         for (name, pointer) in &mapping.header_pointers {
             if let Some(text) = text(pointer) {
@@ -155,6 +159,19 @@ fn take_item(rest: &mut Bytes) -> Option<Bytes> {
     let length = item.get().len();
     rest.advance(start);
     Some(rest.split_to(length))
+}
+
+/// Returns the JSON at the key's pointer, or else the fixed key as a JSON string.
+fn json_key(mapping: &Mapping, value: Option<&RawValue>) -> Option<Bytes> {
+    let pointer = mapping.key_pointer.as_ref();
+    let found = value
+        .zip(pointer)
+        .and_then(|(value, pointer)| json_at(value, pointer));
+    let text = match found.map(RawValue::get).filter(|text| *text != "null") {
+        Some(text) => text.to_owned(),
+        None => json!(String::from_utf8_lossy(mapping.key.as_ref()?)).to_string(),
+    };
+    Some(text.into())
 }
 
 /// Returns a string without its quotes, or a number or boolean as it is written.

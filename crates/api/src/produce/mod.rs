@@ -11,7 +11,7 @@
 //! ```
 
 pub(crate) mod body;
-mod new_schema;
+pub(crate) mod new_schema;
 mod records;
 pub(crate) mod schema_choice;
 mod status;

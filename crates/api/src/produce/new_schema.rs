@@ -1,11 +1,22 @@
 //! Registers the schemas that a produce request brings.
+//!
+//! A new version is the latest one for all writers of its subject, and clients cannot take it back.
+//! So the records are tried with it first, and a request that would write nothing registers nothing.
+
+use std::sync::Arc;
 
 use serde_json::value::RawValue;
 use sluice_api_types::produce::NewSchema;
-use sluice_formats::{RegistrationError, SchemaDefinition, SchemaRef, needs_schema};
+use sluice_api_types::schemas::check_references;
+use sluice_formats::{
+    JsonDialect, Registration, RegistrationError, SchemaDefinition, SchemaId, SchemaRef,
+    Serializer, needs_schema,
+};
 use sluice_http::input::json::error_reason;
-use sluice_kafka::{Error, ProduceRequest};
+use sluice_kafka::{Error, ProduceRequest, RefusedRecords};
+use sluice_types::Limit;
 
+use super::records::none_written;
 use super::schema_choice::{is_own_subject, subject_right};
 use crate::prelude::*;
 
@@ -28,20 +39,15 @@ pub(super) fn parse(text: Option<&RawValue>) -> Result<Option<SchemaDefinition>,
     };
     let new: NewSchema = serde_json::from_str(text).map_err(invalid)?;
     let references = new.references.unwrap_or_default();
-    if references
-        .iter()
-        .any(|it| matches!(&*it.subject, "" | "." | ".."))
-    {
-        return Err("has a reference whose subject is empty, . or ..".to_owned());
-    }
+    check_references(&references)?;
     Ok(Some(SchemaDefinition {
         text: new.schema,
         references,
     }))
 }
 
-/// The schemas of the keys and of the values that must be registered, with their subjects.
-pub(super) struct NewSchemas([Option<(String, SchemaDefinition)>; 2]);
+/// The schemas of the keys and of the values that must be registered.
+pub(crate) struct NewSchemas(pub(crate) [Option<Arc<Registration>>; 2]);
 
 impl NewSchemas {
     pub(super) fn new(
@@ -70,56 +76,122 @@ impl NewSchemas {
                     format!("needs a {part}_format with schemas, and no id as {part}_schema");
                 errors.add(format!("register_{part}_schema"), message);
             }
-            Some((subject?, schema))
+            Some(Arc::new(Registration {
+                subject: subject?,
+                format: format?,
+                schema,
+            }))
         });
         Ok(errors.into_result(Some(Self(schemas)))?)
     }
 
     pub(super) fn subjects(&self) -> Vec<&str> {
         let schemas = self.0.iter().flatten();
-        schemas.map(|(subject, _)| subject.as_str()).collect()
+        schemas.map(|new| new.subject.as_str()).collect()
     }
 
-    /// Registers the schemas, and lets the records use them.
+    /// Registers the schemas, and lets the records use them. `body` counts the request's memory.
     pub(super) async fn register(
         self,
         request: &RequestContext,
         records: &mut ProduceRequest,
+        body: &Reservation,
     ) -> Result<(), Problem> {
         let schemas = self.0.iter().flatten();
-        for reference in schemas.flat_map(|(_, schema)| &schema.references) {
+        for reference in schemas.flat_map(|new| &new.schema.references) {
             if !is_own_subject(&records.topic, &reference.subject) {
                 request.caller().check(&subject_right(&reference.subject))?;
             }
         }
-        let parts = [
-            (records.key_format, &mut records.key_schema),
-            (Some(records.value_format), &mut records.value_schema),
-        ];
-        for (new, (format, choice)) in self.0.into_iter().zip(parts) {
-            let Some(((subject, schema), format)) = new.zip(format) else {
-                continue;
-            };
-            let registry = request.schemas();
-            let registry = registry.ok_or_else(schema_registry_not_configured)?;
-            let deadline = request.times().work_deadline;
-            let id = match registry
-                .register(subject.clone(), format, schema, deadline)
-                .await
-            {
-                Ok(id) => id,
-                Err(RegistrationError::Unavailable(reason)) => {
-                    return Err(Error::SchemaRegistryUnavailable(reason).into());
-                }
-                Err(RegistrationError::Refused(reason)) => {
-                    let detail = format!(
-                        "The schema for the subject {subject} is refused, and no record was written: {reason}."
-                    );
-                    return Err(Problem::new(Code::SchemaRefused, detail).with("subject", subject));
-                }
-            };
-            choice.schema = Some(SchemaRef::Id(id));
+        if self.0.iter().all(Option::is_none) {
+            return Ok(());
+        }
+        let trial = self.find_refused(request, records, JsonDialect::Sluice, body);
+        let refused = Box::pin(trial).await?;
+        if refused.len() == records.records.len() {
+            let outcomes = Vec::from_iter(refused.into_values().map(Err));
+            return Err(none_written(&outcomes, &records.topic));
+        }
+        let choices = [&mut records.key_schema, &mut records.value_schema];
+        for (new, choice) in self.0.iter().zip(choices) {
+            if let Some(new) = new {
+                choice.schema = Some(SchemaRef::Id(register(request, new).await?));
+            }
         }
         Ok(())
+    }
+
+    /// Returns the records that would be refused after the schemas are registered. If this node has
+    /// registered them already, nothing is at stake, and no record is tried.
+    ///
+    /// # Errors
+    /// If a schema is not valid, or the whole request would be refused.
+    pub(crate) async fn find_refused(
+        &self,
+        request: &RequestContext,
+        records: &ProduceRequest,
+        dialect: JsonDialect,
+        body: &Reservation,
+    ) -> Result<RefusedRecords, Problem> {
+        let registry = request.schemas();
+        let registry = registry.ok_or_else(schema_registry_not_configured)?;
+        let mut schemas = self.0.iter().flatten();
+        if schemas.all(|new| registry.has_registered(new)) {
+            return Ok(RefusedRecords::new());
+        }
+        let deadline = request.times().work_deadline;
+        let mut drafts = [None, None];
+        let mut draft_bytes = body.begin_more();
+        for (new, slot) in self.0.iter().zip(&mut drafts) {
+            let Some(new) = new else { continue };
+            let draft = registry.draft(new, deadline).await;
+            let draft = draft.map_err(|error| registration_problem(new, error))?;
+            let reserved = draft_bytes.try_grow(draft.bytes() as u64);
+            reserved.map_err(|_| Limit::ProduceBufferBytes)?;
+            *slot = Some(draft);
+        }
+        // The key's schema is registered first, and would stay if the value's were refused. Any
+        // other error of the check is left to the registration, which needs fewer permissions.
+        if let [Some(_), Some(value)] = &self.0
+            && let Err(error @ RegistrationError::Refused(_)) =
+                registry.check_compatibility(value, deadline).await
+        {
+            return Err(registration_problem(value, error));
+        }
+        let pair = Serializer::pair_with_drafts(
+            &records.topic,
+            (records.key_format, &records.key_schema),
+            (records.value_format, &records.value_schema),
+            &drafts,
+            Some(&registry),
+            deadline,
+        );
+        let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
+        let serializers = serializers.map(|serializer| serializer.with_dialect(dialect));
+        let producers = request.producers(&records.topic)?;
+        let refused = producers.find_refused(records, serializers, body, deadline);
+        Ok(refused.await?)
+    }
+}
+
+/// Registers a schema, unless it is a version of its subject already.
+pub(crate) async fn register(
+    request: &RequestContext,
+    new: &Arc<Registration>,
+) -> Result<SchemaId, Problem> {
+    let registry = request.schemas();
+    let registry = registry.ok_or_else(schema_registry_not_configured)?;
+    let registered = registry.register(new, request.times().work_deadline).await;
+    registered.map_err(|error| registration_problem(new, error))
+}
+
+pub(crate) fn registration_problem(new: &Registration, error: RegistrationError) -> Problem {
+    let subject = new.subject.as_str();
+    match error {
+        RegistrationError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
+        RegistrationError::Refused(reason) => {
+            let detail = format!("The schema for the subject {subject} is refused: {reason}.");
+            Problem::new(Code::SchemaRefused, detail).with("subject", subject)
+        }
     }
 }

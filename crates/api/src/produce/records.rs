@@ -137,7 +137,10 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let mut records = input.records;
     let body = input.buffered_bytes;
     check_chosen_schemas(request.caller(), state, &records, deadline).await?;
-    input.new_schemas.register(request, &mut records).await?;
+    input
+        .new_schemas
+        .register(request, &mut records, &body)
+        .await?;
     let record_count = records.records.len();
     let async_request = if records.is_async {
         Some(register_request(state, request.caller(), record_count)?)
@@ -171,16 +174,24 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
 /// Returns 200 if at least one record was written, otherwise an error that depends on the cause.
 /// Both have one entry for each record.
 fn produce_response(outcomes: &[RecordOutcome], topic: &TopicName) -> Result<Reply, Problem> {
-    let offsets: Vec<ProducedRecord> = outcomes.iter().map(|o| produced_record(o, topic)).collect();
-    let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
-    if errors.len() < outcomes.len() {
-        let written = outcomes.len() - errors.len();
-        let failed = NonZeroUsize::new(errors.len());
-        let response = Reply::json(&ProduceResponse { failed, offsets })?;
-        return Ok(with_failed_records(response, failed).with_record_count(written));
+    let written = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+    if written == 0 {
+        return Err(none_written(outcomes, topic));
     }
-    let offsets = serde_json::to_value(offsets).unwrap_or_else(|_| json!([]));
-    Err(all_records_failed(&errors, topic).with("offsets", offsets))
+    let failed = NonZeroUsize::new(outcomes.len() - written);
+    let offsets = entries(outcomes, topic);
+    let response = Reply::json(&ProduceResponse { failed, offsets })?;
+    Ok(with_failed_records(response, failed).with_record_count(written))
+}
+
+/// Returns the error of a request whose records have all failed.
+pub(super) fn none_written(outcomes: &[RecordOutcome], topic: &TopicName) -> Problem {
+    let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
+    all_records_failed(&errors, topic).with("offsets", json!(entries(outcomes, topic)))
+}
+
+fn entries(outcomes: &[RecordOutcome], topic: &TopicName) -> Vec<ProducedRecord> {
+    outcomes.iter().map(|o| produced_record(o, topic)).collect()
 }
 
 /// Reports records that were not written in a header, for clients that do not parse the body.

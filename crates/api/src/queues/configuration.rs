@@ -182,6 +182,11 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
                 (is_from_log && body.get("start").is_none()).then(|| earlier.start.clone());
         }
     }
+    let schemas = request.state().kafka.schemas.as_ref();
+    if schemas.is_some_and(|it| it.is_required_for(&spec.dead_letter_topic)) {
+        let message = "must not be a topic that requires its schema, because dead letters are stored as they are";
+        return Err(invalid_field("dead_letter_topic", message));
+    }
     if let Some(push) = &mut spec.push {
         push::complete(request, push).await?;
     }

@@ -16,6 +16,7 @@
 //! records.rs    v3: writes records, also as a stream
 //! batch.rs      v3: writes the records of `records:batch`
 //! writing.rs    converts and sends the records of both versions
+//! source.rs     registers the schemas that their requests bring
 //! input.rs      media types, paths and bodies, parsed as leniently as those servers do
 //! errors.rs     the body, the number and the status of an error
 //! ```
@@ -37,6 +38,7 @@ mod produce;
 mod records;
 mod replicas;
 mod resources;
+mod source;
 #[cfg(test)]
 mod tests;
 mod topic_changes;

@@ -19,9 +19,10 @@ use sluice_types::{Limit, RestServer};
 
 use super::errors::{Numbered, REFUSED, RETRIABLE};
 use super::input::{Bounded, Lenient, PartitionNumber, invalid_body, path_partition, sent_format};
+use super::source::{Source, find_refusal};
 use super::writing::{
     Encoding, Header, can_pass, check_subject, convert, converter, decode_headers, payload_bytes,
-    register, send,
+    send,
 };
 use crate::prelude::*;
 
@@ -45,16 +46,6 @@ struct SentRecord<'a> {
     partition: Option<Lenient<PartitionNumber>>,
     timestamp: Option<Lenient<i64>>,
     headers: Option<Bounded<Header>>,
-}
-
-/// How the keys or the values are written.
-enum Source {
-    Known(Encoding),
-    New {
-        format: Format,
-        subject: String,
-        text: String,
-    },
 }
 
 pub(super) struct Produce {
@@ -90,10 +81,8 @@ impl Input for Produce {
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        let subjects = self.sources.iter().filter_map(|source| match source {
-            Source::New { subject, .. } => Some(subject.as_str()),
-            Source::Known(_) => None,
-        });
+        let schemas = self.sources.iter().filter_map(Source::registration);
+        let subjects = schemas.map(|new| new.subject.as_str());
         RequiredRights {
             write: vec![&self.topic],
             register_schemas: subjects.collect(),
@@ -183,11 +172,7 @@ fn parse(
         match (id.and_then(|id| SchemaId::new(id.0)), text) {
             _ if !needs_schema(format) => known(format, None),
             (Some(id), _) => known(format, Some(id)),
-            (None, Some(text)) => Ok(Source::New {
-                format,
-                subject: format!("{topic}-{part}"),
-                text,
-            }),
+            (None, Some(text)) => Ok(Source::new_schema(format!("{topic}-{part}"), format, text)),
             (None, None) if !is_used => known(Format::Binary, None),
             (None, None) => {
                 let message =
@@ -209,32 +194,6 @@ fn parse(
         )?,
     ];
     Ok((records, sources))
-}
-
-impl Source {
-    async fn into_encoding(
-        self,
-        request: &RequestContext,
-        topic: &TopicName,
-        part: &str,
-    ) -> Result<Encoding, Problem> {
-        match self {
-            Self::Known(encoding) => {
-                if let Some(id) = encoding.schema {
-                    check_subject(request, part, id, &format!("{topic}-{part}")).await?;
-                }
-                Ok(encoding)
-            }
-            Self::New {
-                format,
-                subject,
-                text,
-            } => {
-                let schema = Some(register(request, subject, format, text).await?);
-                Ok(Encoding { format, schema })
-            }
-        }
-    }
 }
 
 #[derive(Serialize)]
@@ -262,19 +221,32 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     let Produce {
         topic,
         mut records,
-        sources: [key, value],
+        sources,
         ..
     } = input;
-    let encodings = [
-        key.into_encoding(request, &topic, "key").await?,
-        value.into_encoding(request, &topic, "value").await?,
-    ];
-    let mut converter = converter(request, &topic, &input.buffered, input.buffered.amount())?;
-    let mut refused = convert(request, &mut converter, &topic, encodings, &mut records).await?;
-    if let Some((index, error)) = refused.pop_first() {
+    for (part, source) in ["key", "value"].into_iter().zip(&sources) {
+        if let Source::Known(Encoding {
+            schema: Some(id), ..
+        }) = source
+        {
+            check_subject(request, part, *id, &format!("{topic}-{part}")).await?;
+        }
+    }
+    let none_written = |(index, error): (usize, RecordError)| {
         let problem = record_problem(&error, &topic);
         let detail = format!("No record was written. Record {index}: {}", problem.detail);
-        return Err(Problem::new(problem.code, detail));
+        Problem::new(problem.code, detail)
+    };
+    let refusal = find_refusal(request, &topic, &sources, &mut records, &input.buffered);
+    if let Some(refusal) = refusal.await? {
+        return Err(none_written(refusal));
+    }
+    let [key, value] = &sources;
+    let encodings = [key.register(request).await?, value.register(request).await?];
+    let mut converter = converter(request, &topic, &input.buffered, input.buffered.amount())?;
+    let mut refused = convert(request, &mut converter, &topic, encodings, &mut records).await?;
+    if let Some(refusal) = refused.pop_first() {
+        return Err(none_written(refusal));
     }
     // The defaults of a schema can make records much longer than their text.
     if records.iter().map(payload_bytes).sum::<usize>() > request.state().config.limits.body_bytes {

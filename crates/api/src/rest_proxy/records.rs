@@ -19,9 +19,10 @@ use tracing::Instrument;
 
 use super::errors::v3_body;
 use super::input::{Bounded, EmbeddedFormat, Lenient, PartitionNumber, format_name, invalid_body};
+use super::source::{Source, find_refusal};
 use super::writing::{
-    Encoding, Header, check_subject, convert, converter, decode_headers, payload_bytes, register,
-    send, unusable_schema,
+    Encoding, Header, check_subject, convert, converter, decode_headers, payload_bytes, send,
+    unusable_schema,
 };
 use crate::prelude::*;
 use crate::produce::schema_choice::{is_own_subject, subject_right};
@@ -278,6 +279,7 @@ pub(super) async fn write_each(
     let mut batch = Batch {
         request,
         topic,
+        buffered: &buffered,
         converter: converter(request, topic, &buffered, used_bytes),
         versions: HashMap::new(),
         refused_ids: HashMap::new(),
@@ -326,6 +328,7 @@ pub(super) async fn write_each(
 struct Batch<'a> {
     request: &'a RequestContext,
     topic: &'a TopicName,
+    buffered: &'a Reservation,
     converter: Result<Converter, Problem>,
     /// The ids of versions of subjects, for which the node has no cache.
     versions: HashMap<(String, u32), SchemaId>,
@@ -356,12 +359,20 @@ impl Batch<'_> {
             headers,
             ..ProducerRecord::default()
         };
-        let encodings = [
-            self.encoding("key", sent.key).await?,
-            self.encoding("value", sent.value).await?,
+        let sources = [
+            self.source("key", sent.key).await?,
+            self.source("value", sent.value).await?,
         ];
-        let converter = self.converter.as_mut().map_err(|problem| problem.clone())?;
+        let request = self.request;
         let mut records = vec![record];
+        let refusal = find_refusal(request, self.topic, &sources, &mut records, self.buffered);
+        if let Some((_, error)) = refusal.await? {
+            return Err(record_problem(&error, self.topic));
+        }
+        let key = sources[0].register(request).await?;
+        let value = sources[1].register(request).await?;
+        let encodings = [key, value];
+        let converter = self.converter.as_mut().map_err(|problem| problem.clone())?;
         let converting = convert(self.request, converter, self.topic, encodings, &mut records);
         if let Some((_, error)) = converting.await?.pop_first() {
             return Err(record_problem(&error, self.topic));
@@ -395,23 +406,19 @@ impl Batch<'_> {
         Ok((record, parts))
     }
 
-    async fn encoding(
-        &mut self,
-        name: &str,
-        part: Option<SentPart<'_>>,
-    ) -> Result<Encoding, Problem> {
+    async fn source(&mut self, name: &str, part: Option<SentPart<'_>>) -> Result<Source, Problem> {
         let Some(part) = part.filter(|part| part.data.is_some()) else {
-            return Ok(Encoding {
+            return Ok(Source::Known(Encoding {
                 format: Format::Binary,
                 schema: None,
-            });
+            }));
         };
         let format = part.r#type.map(|it| it.0.0);
         if let Some(format) = format.filter(|format| !needs_schema(*format)) {
-            return Ok(Encoding {
+            return Ok(Source::Known(Encoding {
                 format,
                 schema: None,
-            });
+            }));
         }
         let request = self.request;
         let deadline = self.request.times().work_deadline;
@@ -497,7 +504,7 @@ impl Batch<'_> {
                     register_schemas: vec![&subject],
                     ..RequiredRights::default()
                 })?;
-                SchemaRef::Id(register(request, subject, format, text).await?)
+                return Ok(Source::new_schema(subject, format, text));
             }
             (None, None, Some(Lenient(version))) => {
                 let key = (subject.clone(), version);
@@ -511,10 +518,10 @@ impl Batch<'_> {
             (None, None, None) => latest,
         };
         let found = registry.find(&schema, deadline).await.map_err(unusable)?;
-        Ok(Encoding {
+        Ok(Source::Known(Encoding {
             format: format.unwrap_or(found.format()),
             schema: Some(found.id()),
-        })
+        }))
     }
 }
 

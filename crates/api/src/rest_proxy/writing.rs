@@ -8,10 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use bytes::Bytes;
 use serde::Deserialize;
-use sluice_formats::{
-    JsonDialect, RegistrationError, SchemaChoice, SchemaDefinition, SchemaError, SchemaId,
-    SchemaRef, Serializer,
-};
+use sluice_formats::{JsonDialect, SchemaChoice, SchemaError, SchemaId, SchemaRef, Serializer};
 use sluice_kafka::{
     Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome, RefusedRecords,
 };
@@ -44,30 +41,6 @@ pub(super) fn decode_headers(sent: Option<Bounded<Header>>) -> Result<RecordHead
         headers.push(key.as_bytes(), value.as_deref());
     }
     Ok(headers)
-}
-
-/// Registers a schema, unless it is a version of the subject already.
-pub(super) async fn register(
-    request: &RequestContext,
-    subject: String,
-    format: Format,
-    text: String,
-) -> Result<SchemaId, Problem> {
-    let registry = request.schemas();
-    let registry = registry.ok_or_else(schema_registry_not_configured)?;
-    let references = Vec::new();
-    let schema = SchemaDefinition { text, references };
-    let deadline = request.times().work_deadline;
-    let registered = registry
-        .register(subject.clone(), format, schema, deadline)
-        .await;
-    registered.map_err(|error| match error {
-        RegistrationError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
-        RegistrationError::Refused(reason) => Problem::new(
-            Code::SchemaRefused,
-            format!("The schema for the subject {subject} is refused: {reason}."),
-        ),
-    })
 }
 
 /// Refuses an id that is not a version of the subject. `part` is `key` or `value`.
@@ -118,6 +91,13 @@ pub(super) struct Encoding {
 }
 
 impl Encoding {
+    pub(super) fn choice(self) -> SchemaChoice {
+        SchemaChoice {
+            schema: self.schema.map(SchemaRef::Id),
+            message_type: None,
+        }
+    }
+
     pub(super) fn schema_number(self) -> Option<u32> {
         match self.schema? {
             SchemaId::Number(number) | SchemaId::Global(number) => Some(number),
@@ -151,10 +131,7 @@ pub(super) async fn convert(
     [key, value]: [Encoding; 2],
     records: &mut Vec<ProducerRecord>,
 ) -> Result<RefusedRecords, Problem> {
-    let [key_schema, value_schema] = [key, value].map(|it| SchemaChoice {
-        schema: it.schema.map(SchemaRef::Id),
-        message_type: None,
-    });
+    let [key_schema, value_schema] = [key, value].map(Encoding::choice);
     let registry = request.schemas();
     let deadline = request.times().work_deadline;
     let pair = Serializer::pair(

@@ -1,6 +1,7 @@
 //! Converts the keys, values and headers that a client sends as JSON to the bytes for Kafka.
 
 mod headers;
+mod required;
 mod serializer;
 
 use std::borrow::Cow;
@@ -9,6 +10,7 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 pub use headers::{HeadersError, read_headers};
+pub use required::RequiredSubject;
 pub use serializer::{MissingSchema, SchemaChoice, SerializeError, Serializer};
 
 /// Base64 with the standard alphabet, with or without padding.

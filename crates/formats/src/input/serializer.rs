@@ -4,18 +4,20 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use base64::Engine;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sluice_runtime::Deadline;
 use sluice_types::{Format, RecordHeaders, TopicName};
 use tokio::time::timeout;
 
+use super::required::{Checker, RequiredSubject};
 use super::{BASE64, json_type_name, parse_string};
-use crate::schema::{Codec, Part, SchemaType, encode_guarded, shorten, wire_prefix};
-use crate::worker::{Encoding, WorkerError};
+use crate::schema::{Codec, Framed, Part, SchemaType, encode_guarded, shorten, wire_prefix};
+use crate::worker::{Encoding, Source, WorkerError};
 use crate::{
-    CachedSchemaRegistry, Error, JsonDialect, RegisteredSchema, SchemaError, SchemaMismatch,
-    SchemaRef,
+    CachedSchemaRegistry, Error, JsonDialect, RegisteredSchema, SchemaDraft, SchemaError, SchemaId,
+    SchemaMismatch, SchemaRef,
 };
 
 /// How many times longer than the largest record a JSON text may be that is encoded with a schema.
@@ -25,7 +27,7 @@ const MAX_JSON_RATIO: usize = 2;
 const BATCH_BYTES: usize = 128 << 10;
 
 /// The bytes of a value, or why it has none.
-type Serialized = Result<Vec<u8>, SerializeError>;
+pub(super) type Serialized = Result<Vec<u8>, SerializeError>;
 const BATCH_TEXTS: usize = 1_000;
 
 /// Why a key or a value cannot be converted. `what` is `key` or `value`.
@@ -78,6 +80,7 @@ pub struct SchemaChoice {
 pub struct Serializer {
     part: Part,
     kind: SerializerKind,
+    required: Option<RequiredSubject>,
 }
 
 enum SerializerKind {
@@ -85,8 +88,15 @@ enum SerializerKind {
     String,
     /// The default for keys: a JSON string is its text, and other JSON stays as it is.
     TextOrJson,
+    /// For the keys of a topic that requires their schema. They stay JSON, which the [`Checker`]
+    /// converts, except for a string whose text has a schema id.
+    RequiredKey,
     Binary,
     Schema(SchemaSerializer),
+    /// Its bytes have the id 0, and only show that a text fits.
+    Draft(DraftSerializer),
+    /// Its input is not JSON texts, but the bytes of another serializer.
+    Checker(Checker),
     /// The request is not refused as a whole, because a null key or value needs no schema.
     MissingSchema(Arc<MissingSchema>),
 }
@@ -96,6 +106,13 @@ struct SchemaSerializer {
     /// How the client has named the schema.
     name: SchemaRef,
     registered: Arc<RegisteredSchema>,
+    message_type: Option<String>,
+    dialect: JsonDialect,
+}
+
+struct DraftSerializer {
+    registry: CachedSchemaRegistry,
+    draft: SchemaDraft,
     message_type: Option<String>,
     dialect: JsonDialect,
 }
@@ -113,54 +130,81 @@ impl Serializer {
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<(Self, Self), Error> {
-        let new = |part, chosen| Self::new(part, topic, chosen, registry, deadline);
+        Self::pair_with_drafts(topic, key, value, &[None, None], registry, deadline).await
+    }
+
+    /// Like [`pair`](Self::pair), but a draft takes the place of the chosen schema. The bytes of
+    /// such a serializer must not be written: they only show which records fit the draft.
+    ///
+    /// # Errors
+    /// Those of [`pair`](Self::pair).
+    pub async fn pair_with_drafts(
+        topic: &TopicName,
+        key: (Option<Format>, &SchemaChoice),
+        value: (Format, &SchemaChoice),
+        [key_draft, value_draft]: &[Option<SchemaDraft>; 2],
+        registry: Option<&CachedSchemaRegistry>,
+        deadline: Deadline,
+    ) -> Result<(Self, Self), Error> {
         let value = (Some(value.0), value.1);
-        futures::future::try_join(new(Part::KEY, key), new(Part::VALUE, value)).await
+        futures::future::try_join(
+            Self::new(
+                Part::KEY,
+                topic,
+                key,
+                key_draft.as_ref(),
+                registry,
+                deadline,
+            ),
+            Self::new(
+                Part::VALUE,
+                topic,
+                value,
+                value_draft.as_ref(),
+                registry,
+                deadline,
+            ),
+        )
+        .await
     }
 
     async fn new(
         part: Part,
         topic: &TopicName,
         (format, choice): (Option<Format>, &SchemaChoice),
+        draft: Option<&SchemaDraft>,
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<Self, Error> {
-        let Some(format) = format else {
-            let kind = SerializerKind::TextOrJson;
-            return Ok(Self { part, kind });
-        };
-        if SchemaType::of(format).is_none() {
-            return Self::without_schema(part, format);
-        }
-        let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
-        let by_topic = || SchemaRef::Latest(format!("{topic}-{}", part.name));
-        let schema = choice.schema.clone().unwrap_or_else(by_topic);
-        let found = match registry.find(&schema, deadline).await {
-            Ok(registered) => {
-                let message_type = choice.message_type.as_deref();
-                let found = registered.schema_for_writing(format);
-                let codec = found.and_then(|it| it.find_type(message_type).map(drop));
-                codec.map(|()| registered).map_err(Some)
+        let required = registry.and_then(|registry| RequiredSubject::of(registry, topic, part));
+        let is_required_key = required.is_some() && part.is_key();
+        let kind = match format {
+            None | Some(Format::String) if is_required_key => SerializerKind::RequiredKey,
+            None => SerializerKind::TextOrJson,
+            Some(format) if SchemaType::of(format).is_none() => {
+                Self::without_schema(part, format)?.kind
             }
-            Err(SchemaError::TooSlow) => return Err(Error::Overloaded),
-            Err(SchemaError::Unavailable(reason)) => {
-                return Err(Error::SchemaRegistryUnavailable(reason));
+            Some(format) => {
+                let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
+                let by_topic = || SchemaRef::Latest(part.subject(topic));
+                let wanted = WantedSchema {
+                    registry,
+                    part,
+                    name: choice.schema.clone().unwrap_or_else(by_topic),
+                    message_type: choice.message_type.clone(),
+                    required: required.as_ref(),
+                };
+                match draft {
+                    Some(draft) => wanted.use_draft(draft),
+                    None => Box::pin(wanted.find(format, deadline)).await?,
+                }
             }
-            Err(SchemaError::Unusable(reason)) => Err(Some(reason)),
-            Err(SchemaError::NotFound) => Err(None),
-            Err(error @ SchemaError::Forbidden) => Err(Some(error.to_string())),
         };
-        let kind = match found {
-            Ok(registered) => SerializerKind::Schema(SchemaSerializer {
-                registry: registry.clone(),
-                name: schema,
-                registered,
-                message_type: choice.message_type.clone(),
-                dialect: JsonDialect::Sluice,
-            }),
-            Err(reason) => SerializerKind::MissingSchema(MissingSchema::new(schema, part, reason)),
-        };
-        Ok(Self { part, kind })
+        Ok(Self {
+            part,
+            kind,
+            required,
+        })
     }
 
     pub(crate) fn without_schema(part: Part, format: Format) -> Result<Self, Error> {
@@ -170,14 +214,65 @@ impl Serializer {
             Format::Binary => SerializerKind::Binary,
             _ => return Err(Error::Internal(format!("{format:?} needs a schema"))),
         };
-        Ok(Self { part, kind })
+        Ok(Self::of_kind(part, kind))
+    }
+
+    /// Creates the serializer for the latest version of a subject, whatever its format is.
+    pub(super) async fn for_latest(
+        registry: &CachedSchemaRegistry,
+        part: Part,
+        subject: &str,
+        deadline: Deadline,
+    ) -> Result<Self, Error> {
+        let wanted = WantedSchema {
+            registry,
+            part,
+            name: SchemaRef::Latest(subject.to_owned()),
+            message_type: None,
+            required: None,
+        };
+        let kind = wanted.find(Format::Auto, deadline).await?;
+        Ok(Self::of_kind(part, kind))
+    }
+
+    pub(super) fn for_checker(part: Part, checker: Checker) -> Self {
+        Self::of_kind(part, SerializerKind::Checker(checker))
+    }
+
+    /// Creates a serializer that keeps all keys or values as they are.
+    pub fn unchanged() -> Self {
+        Self::of_kind(Part::VALUE, SerializerKind::Json)
+    }
+
+    fn of_kind(part: Part, kind: SerializerKind) -> Self {
+        Self {
+            part,
+            kind,
+            required: None,
+        }
+    }
+
+    /// Returns the subject that the topic requires. Bytes that this serializer has not encoded
+    /// [with a schema](Self::has_schema) must then pass [its checker](RequiredSubject::checker).
+    pub fn required_subject(&self) -> Option<&RequiredSubject> {
+        self.required.as_ref()
+    }
+
+    /// Returns whether texts that are not base64 are encoded with a schema, or refused.
+    pub fn has_schema(&self) -> bool {
+        matches!(
+            self.kind,
+            SerializerKind::Schema(_) | SerializerKind::Draft(_) | SerializerKind::MissingSchema(_)
+        )
     }
 
     /// Expects the JSON of this dialect.
     #[must_use]
     pub fn with_dialect(mut self, dialect: JsonDialect) -> Self {
-        if let SerializerKind::Schema(schema) = &mut self.kind {
-            schema.dialect = dialect;
+        match &mut self.kind {
+            SerializerKind::Schema(schema) => schema.dialect = dialect,
+            SerializerKind::Draft(draft) => draft.dialect = dialect,
+            _ => {}
         }
         self
     }
@@ -185,7 +280,7 @@ impl Serializer {
     /// Returns whether this text stays unchanged, unless it is base64.
     pub fn keeps(&self, text: &[u8]) -> bool {
         match self.kind {
-            SerializerKind::TextOrJson => !text.starts_with(b"\""),
+            SerializerKind::TextOrJson | SerializerKind::RequiredKey => !text.starts_with(b"\""),
             SerializerKind::Json => true,
             _ => false,
         }
@@ -193,12 +288,16 @@ impl Serializer {
 
     /// Returns whether a text that is not base64 must be converted with
     /// [`serialize_in_worker`](Self::serialize_in_worker) instead of [`serialize`](Self::serialize).
-    pub fn needs_worker(&self, text: &[u8], record_bytes: usize) -> bool {
-        let SerializerKind::Schema(schema) = &self.kind else {
-            return false;
+    pub fn needs_worker(&self, text: &[u8], headers: &RecordHeaders, record_bytes: usize) -> bool {
+        let max_inline_bytes = match &self.kind {
+            SerializerKind::Schema(schema) => schema.registered.schema_type.max_inline_bytes,
+            SerializerKind::Draft(_) => 0,
+            SerializerKind::Checker(checker) => {
+                return checker.needs_worker(text, headers, record_bytes);
+            }
+            _ => return false,
         };
-        text.len() > schema.registered.schema_type.max_inline_bytes
-            && text.len() <= record_bytes.saturating_mul(MAX_JSON_RATIO)
+        text.len() > max_inline_bytes && text.len() <= record_bytes.saturating_mul(MAX_JSON_RATIO)
     }
 
     /// Converts the first of these texts, at least one, in a worker process. Each comes with the
@@ -233,39 +332,61 @@ impl Serializer {
         deadline: Deadline,
     ) -> Result<Vec<Result<Vec<u8>, SerializeError>>, Error> {
         let needless = || Error::Internal("the format needs no worker".to_owned());
-        let SerializerKind::Schema(schema) = &self.kind else {
-            return Err(needless());
-        };
-        let source = schema.registered.source.as_ref().ok_or_else(needless)?;
-        let encoding = Encoding {
-            message_type: schema.message_type.clone(),
-            dialect: schema.dialect,
+        let encoding = |message_type: &Option<String>, dialect| Encoding {
+            message_type: message_type.clone(),
+            dialect,
             max_len: record_bytes,
         };
-        let acquiring = timeout(
-            deadline.remaining() / 2,
-            schema.registry.acquire_worker(source.key),
-        );
-        let permit = acquiring.await.map_err(|_| Error::Overloaded)?;
-        let encoded = match permit.encode(source, &encoding, &texts).await {
-            Ok(encoded) => encoded,
-            Err(WorkerError::Refused(reason)) => {
-                let reason = Some(schema.registered.not_compiled(&reason));
-                let missing = MissingSchema::new(schema.name.clone(), self.part, reason);
-                let refuse = |_| Err(SerializeError::SchemaNotFound(Arc::clone(&missing)));
-                return Ok(texts.iter().map(refuse).collect());
-            }
-            Err(WorkerError::Memory { limit }) => return Err(Error::TooLarge { limit }),
-            Err(WorkerError::Time | WorkerError::Failed) => return Err(Error::Overloaded),
+        let refuse_all = |name: SchemaRef, reason| {
+            let missing = MissingSchema::new(name, self.part, Some(reason));
+            let refuse = |_| Err(SerializeError::SchemaNotFound(Arc::clone(&missing)));
+            Vec::from_iter(texts.iter().map(refuse))
         };
-        let results = encoded.into_iter().zip(headers);
-        let results = results.map(|((result, data), headers)| {
-            schema.serialize(self.part, headers, record_bytes, |_, out| {
-                out.extend_from_slice(&data);
-                result
-            })
-        });
-        Ok(results.collect())
+        match &self.kind {
+            SerializerKind::Schema(schema) => {
+                let source = schema.registered.source.as_ref().ok_or_else(needless)?;
+                let encoding = encoding(&schema.message_type, schema.dialect);
+                let encoded =
+                    encode_in_worker(&schema.registry, source, &encoding, &texts, deadline);
+                let encoded = match encoded.await? {
+                    Ok(encoded) => encoded,
+                    Err(reason) => {
+                        let reason = schema.registered.not_compiled(&reason);
+                        return Ok(refuse_all(schema.name.clone(), reason));
+                    }
+                };
+                let results = encoded.into_iter().zip(headers);
+                let results = results.map(|((result, data), headers)| {
+                    schema.serialize(self.part, headers, record_bytes, |_, out| {
+                        out.extend_from_slice(&data);
+                        result
+                    })
+                });
+                Ok(results.collect())
+            }
+            SerializerKind::Draft(serializer) => {
+                let SchemaDraft { subject, source } = &serializer.draft;
+                let encoding = encoding(&serializer.message_type, serializer.dialect);
+                let encoded =
+                    encode_in_worker(&serializer.registry, source, &encoding, &texts, deadline);
+                let encoded = match encoded.await? {
+                    Ok(encoded) => encoded,
+                    Err(reason) => {
+                        return Ok(refuse_all(SchemaRef::Latest(subject.clone()), reason));
+                    }
+                };
+                let results = encoded.into_iter().map(|(result, data)| {
+                    let bytes = [&wire_prefix(SchemaId::Number(0))[..], &data[..]].concat();
+                    checked_bytes(self.part, bytes, result, record_bytes)
+                });
+                Ok(results.collect())
+            }
+            SerializerKind::Checker(checker) => {
+                let checking = checker.check_in_worker(&texts, &headers, record_bytes, deadline);
+                checking.await
+            }
+            _ => Err(needless()),
+        }
     }
 
     /// Converts a valid JSON text to bytes, for a record with these headers and at most
@@ -288,13 +409,28 @@ impl Serializer {
             Ok(bytes) => Ok(Cow::Owned(bytes)),
             Err(_) => Err(SerializeError::InvalidBase64(what)),
         };
+        let string_bytes = || {
+            string("string").map(|text| match text {
+                Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+                Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+            })
+        };
         match &self.kind {
             _ if is_base64 => binary(),
             SerializerKind::Json => Ok(Cow::Borrowed(text)),
-            SerializerKind::TextOrJson if self.keeps(text) => Ok(Cow::Borrowed(text)),
-            SerializerKind::String | SerializerKind::TextOrJson => Ok(match string("string")? {
-                Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
-                Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+            SerializerKind::TextOrJson | SerializerKind::RequiredKey if self.keeps(text) => {
+                Ok(Cow::Borrowed(text))
+            }
+            SerializerKind::String | SerializerKind::TextOrJson => string_bytes(),
+            SerializerKind::RequiredKey => {
+                let bytes = string_bytes()?;
+                let is_plain = matches!(Framed::of(self.part, &bytes, headers), Ok(None));
+                Ok(if is_plain { Cow::Borrowed(text) } else { bytes })
+            }
+            SerializerKind::Checker(checker) => checker.check(text, headers, record_bytes),
+            // A worker has converted all texts that are not too long.
+            SerializerKind::Draft(_) => Err(SerializeError::TooLarge {
+                limit: record_bytes.saturating_mul(MAX_JSON_RATIO),
             }),
             SerializerKind::Binary => binary(),
             SerializerKind::Schema(schema) => {
@@ -314,6 +450,117 @@ impl Serializer {
     }
 }
 
+/// The schema that a request names for its keys or values.
+struct WantedSchema<'a> {
+    registry: &'a CachedSchemaRegistry,
+    part: Part,
+    name: SchemaRef,
+    message_type: Option<String>,
+    required: Option<&'a RequiredSubject>,
+}
+
+impl WantedSchema<'_> {
+    async fn find(self, format: Format, deadline: Deadline) -> Result<SerializerKind, Error> {
+        let registered = match self.find_usable(format, deadline).await {
+            Ok(registered) => registered,
+            Err(SchemaError::NotFound) => return Ok(self.missing(None)),
+            Err(error) => return Ok(self.missing(Some(lasting_reason(error)?))),
+        };
+        Ok(SerializerKind::Schema(SchemaSerializer {
+            registry: self.registry.clone(),
+            name: self.name,
+            registered,
+            message_type: self.message_type,
+            dialect: JsonDialect::Sluice,
+        }))
+    }
+
+    async fn find_usable(
+        &self,
+        format: Format,
+        deadline: Deadline,
+    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
+        let registered = self.registry.find(&self.name, deadline).await?;
+        if let Some(required) = self.required {
+            required.find_version(registered.id, deadline).await?;
+        }
+        let found = registered.schema_for_writing(format);
+        let usable = found.and_then(|it| it.find_type(self.message_type.as_deref()).map(drop));
+        usable.map_err(SchemaError::Unusable)?;
+        Ok(registered)
+    }
+
+    fn use_draft(self, draft: &SchemaDraft) -> SerializerKind {
+        if let Some(required) = self.required.filter(|it| it.subject != draft.subject) {
+            return self.missing(Some(required.refusal()));
+        }
+        SerializerKind::Draft(DraftSerializer {
+            registry: self.registry.clone(),
+            draft: draft.clone(),
+            message_type: self.message_type,
+            dialect: JsonDialect::Sluice,
+        })
+    }
+
+    fn missing(self, reason: Option<String>) -> SerializerKind {
+        SerializerKind::MissingSchema(MissingSchema::new(self.name, self.part, reason))
+    }
+}
+
+/// Returns why a schema cannot be used, which refuses only the records that need it.
+///
+/// # Errors
+/// If the cause can pass. Then the whole request is refused, so that its client can repeat it.
+pub(super) fn lasting_reason(error: SchemaError) -> Result<String, Error> {
+    match error {
+        SchemaError::TooSlow => Err(Error::Overloaded),
+        SchemaError::Unavailable(reason) => Err(Error::SchemaRegistryUnavailable(reason)),
+        SchemaError::NotFound | SchemaError::Forbidden | SchemaError::Unusable(_) => {
+            Ok(error.to_string())
+        }
+    }
+}
+
+/// Whether a text fits its schema, and its data.
+type Encoded = (Result<(), SchemaMismatch>, Bytes);
+
+/// Encodes the first of these texts, at least one. The inner error says why the schema does not
+/// compile.
+pub(super) async fn encode_in_worker(
+    registry: &CachedSchemaRegistry,
+    source: &Arc<Source>,
+    encoding: &Encoding,
+    texts: &[&[u8]],
+    deadline: Deadline,
+) -> Result<Result<Vec<Encoded>, String>, Error> {
+    let acquiring = timeout(
+        deadline.remaining() / 2,
+        registry.acquire_worker(source.key),
+    );
+    let permit = acquiring.await.map_err(|_| Error::Overloaded)?;
+    match permit.encode(source, encoding, texts).await {
+        Ok(encoded) => Ok(Ok(encoded)),
+        Err(WorkerError::Refused(reason)) => Ok(Err(reason)),
+        Err(WorkerError::Memory { limit }) => Err(Error::TooLarge { limit }),
+        Err(WorkerError::Time | WorkerError::Failed) => Err(Error::Overloaded),
+    }
+}
+
+/// An encoder stops at the limit with a mismatch, so the length is checked first.
+pub(super) fn checked_bytes(
+    part: Part,
+    bytes: Vec<u8>,
+    encoded: Result<(), SchemaMismatch>,
+    limit: usize,
+) -> Serialized {
+    if bytes.len() > limit {
+        return Err(SerializeError::TooLarge { limit });
+    }
+    let what = part.name;
+    encoded.map_err(|mismatch| SerializeError::SchemaMismatch { what, mismatch })?;
+    Ok(bytes)
+}
+
 impl SchemaSerializer {
     fn serialize(
         &self,
@@ -327,12 +574,7 @@ impl SchemaSerializer {
         let codec = codec.map_err(SerializeError::Invalid)?;
         let mut bytes = self.prefix(part, codec, headers)?;
         let encoded = encode_guarded(|| encode(codec, &mut bytes));
-        if bytes.len() > limit {
-            return Err(SerializeError::TooLarge { limit });
-        }
-        let what = part.name;
-        encoded.map_err(|mismatch| SerializeError::SchemaMismatch { what, mismatch })?;
-        Ok(bytes)
+        checked_bytes(part, bytes, encoded, limit)
     }
 
     /// Returns the bytes before the data. Readers prefer a header with a schema id to a prefix. So

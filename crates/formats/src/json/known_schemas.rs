@@ -173,11 +173,7 @@ impl KnownSchemas {
         format: Format,
         options: crate::MessageFormat,
     ) -> Result<RecordSchema<'_>, Reason> {
-        let Framed {
-            id,
-            mut in_header,
-            mut data,
-        } = framed;
+        let id = framed.id;
         let missing = |reason: &dyn Display| format!("has the schema id {id}, but {reason}");
         let unusable = |reason: &str| {
             format!("has the schema id {id}, which exists but cannot be used: {reason}")
@@ -197,12 +193,9 @@ impl KnownSchemas {
         };
         let schema_type = registered.schema_type;
         let schema = registered.schema_for(format).map_err(|it| unusable(&it))?;
-        work::spend(2 * data.len()).map_err(|_| STOPPED)?;
+        work::spend(2 * framed.data.len()).map_err(|_| STOPPED)?;
         decode_guarded(out, |out| {
-            let codec = match in_header {
-                [] => schema.read_type(&mut data)?,
-                _ => schema.read_type(&mut in_header)?,
-            };
+            let (codec, data) = framed.read_type(schema)?;
             codec.decode(options.dialect, out, data, options.protobuf)?;
             Ok(RecordSchema {
                 id,

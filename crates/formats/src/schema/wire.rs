@@ -9,11 +9,11 @@
 //!
 //! What selects a Protobuf message type follows the id, in Confluent's header too.
 
-use sluice_types::RecordHeaders;
 pub use sluice_types::{InvalidSchemaRef, SchemaId, SchemaRef};
+use sluice_types::{RecordHeaders, TopicName};
 use uuid::Uuid;
 
-use super::Reason;
+use super::{Codec, Reason, Schema};
 
 /// Removes the id from the start of the bytes.
 fn read_id(bytes: &mut &[u8]) -> Option<SchemaId> {
@@ -57,6 +57,15 @@ impl Part {
         confluent_header: b"__value_schema_id",
         apicurio_headers: b"apicurio.value.",
     };
+
+    pub(crate) fn is_key(self) -> bool {
+        self.name == Self::KEY.name
+    }
+
+    /// Returns the topic's own subject, as Confluent's `TopicNameStrategy` names it.
+    pub(crate) fn subject(self, topic: &TopicName) -> String {
+        format!("{topic}-{}", self.name)
+    }
 
     /// Returns the schema id in the last header that has one, and the bytes after it.
     pub(crate) fn header_id(
@@ -105,6 +114,18 @@ impl<'a> Framed<'a> {
             in_header,
             data,
         }))
+    }
+
+    /// Returns the type of the schema that the bytes after the id select, and its data.
+    pub(crate) fn read_type<'s>(
+        mut self,
+        schema: &'s dyn Schema,
+    ) -> Result<(&'s dyn Codec, &'a [u8]), Reason> {
+        let codec = match self.in_header {
+            [] => schema.read_type(&mut self.data)?,
+            _ => schema.read_type(&mut self.in_header)?,
+        };
+        Ok((codec, self.data))
     }
 }
 

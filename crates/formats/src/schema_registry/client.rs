@@ -14,6 +14,7 @@ use sluice_runtime::{http_client_builder, root_cause};
 use super::config::{SchemaRegistryConfig, SchemaRegistryCredentials};
 use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery};
 use super::metrics::SchemaRegistryMetrics;
+use super::references::context_of;
 use super::schemas::SchemaError;
 use crate::Error;
 use crate::schema::{SchemaId, SchemaType, shorten};
@@ -67,6 +68,8 @@ enum Call<'a> {
     /// In Apicurio's own API.
     GetFromApicurio(&'a str),
     Post(&'a str, &'a Value),
+    /// For a path that only some registries have.
+    PostIfSupported(&'a str, &'a Value),
 }
 
 /// The body of an error response.
@@ -149,16 +152,88 @@ impl SchemaRegistryClient {
         self.send(Call::GetIfSupported(&path)).await
     }
 
-    /// Returns the subjects that have a version with this id.
-    pub(super) async fn subjects(&self, id: SchemaId) -> Result<Vec<String>, SchemaError> {
+    /// Returns whether a version of the subject has this id.
+    pub(super) async fn is_in_subject(
+        &self,
+        id: SchemaId,
+        subject: &str,
+    ) -> Result<bool, SchemaError> {
         #[derive(Deserialize)]
         struct Version {
             subject: String,
         }
 
-        let path = format!("schemas/ids/{id}/versions");
+        let SchemaId::Number(number) = id else {
+            // Registries list the subjects only of a number.
+            let document = self.get(&SchemaQuery::Id(id)).await?;
+            let type_name = document.type_name().to_owned();
+            let schema = SchemaDefinition {
+                text: document.schema,
+                references: document.references.unwrap_or_default(),
+            };
+            let version = self.find_version(subject, &type_name, &schema).await?;
+            return Ok(version.is_some());
+        };
+        let path = format!("schemas/ids/{number}/versions");
         let versions: Vec<Version> = self.send(Call::Get(&path)).await?;
-        Ok(versions.into_iter().map(|it| it.subject).collect())
+        // If the URL of the registry has a context, subjects begin with it.
+        let is_same = |known: &str| known[context_of(known).map_or(0, str::len)..] == *subject;
+        Ok(versions.iter().any(|version| is_same(&version.subject)))
+    }
+
+    /// Returns the version of a subject that has this schema, if there is one.
+    pub(super) async fn find_version(
+        &self,
+        subject: &str,
+        type_name: &str,
+        schema: &SchemaDefinition,
+    ) -> Result<Option<SchemaDocument>, SchemaError> {
+        let path = format!("subjects/{}", path_segment(subject));
+        let body = schema_body(type_name, schema);
+        if_found(self.send(Call::Post(&path, &body)).await)
+    }
+
+    /// If the schema breaks the compatibility rule of the subject, the error is
+    /// [`SchemaError::Unusable`].
+    pub(super) async fn check_compatibility(
+        &self,
+        subject: &str,
+        schema_type: &SchemaType,
+        schema: &SchemaDefinition,
+    ) -> Result<(), SchemaError> {
+        #[derive(Deserialize)]
+        struct Verdict {
+            is_compatible: bool,
+            messages: Option<Vec<String>>,
+        }
+
+        let versions = format!("compatibility/subjects/{}/versions", path_segment(subject));
+        let body = schema_body(schema_type.registry_name, schema);
+        let mut verdict: Option<Verdict> = None;
+        // Without a version, Apicurio compares with all of them, whatever the rule is.
+        if self.has_transitive_rule(subject).await? {
+            let path = format!("{versions}?verbose=true");
+            verdict = if_found(self.send(Call::PostIfSupported(&path, &body)).await)?;
+        }
+        if verdict.is_none() {
+            let path = format!("{versions}/latest?verbose=true");
+            verdict = if_found(self.send(Call::Post(&path, &body)).await)?;
+        }
+        // A subject without versions accepts any schema.
+        let Some(refusal) = verdict.filter(|verdict| !verdict.is_compatible) else {
+            return Ok(());
+        };
+        let mut reason = vec!["it is not compatible with the earlier versions".to_owned()];
+        reason.extend(refusal.messages.unwrap_or_default());
+        Err(SchemaError::Unusable(shorten(reason.join("; "))))
+    }
+
+    async fn has_transitive_rule(&self, subject: &str) -> Result<bool, SchemaError> {
+        let path = format!("config/{}?defaultToGlobal=true", path_segment(subject));
+        let config: Option<Value> = if_found(self.send(Call::GetIfSupported(&path)).await)?;
+        let config = config.unwrap_or_default();
+        let level = config["compatibilityLevel"].as_str();
+        Ok(level.is_some_and(|level| level.ends_with("_TRANSITIVE")))
     }
 
     /// Returns the id that Confluent's API has for a global id of Apicurio 3.
@@ -179,11 +254,7 @@ impl SchemaRegistryClient {
         schema: &SchemaDefinition,
     ) -> Result<SchemaId, SchemaError> {
         let path = format!("subjects/{}/versions", path_segment(subject));
-        let body = json!({
-            "schemaType": schema_type.registry_name,
-            "schema": schema.text,
-            "references": schema.references,
-        });
+        let body = schema_body(schema_type.registry_name, schema);
         let response: Value = self.send(Call::Post(&path, &body)).await?;
         let id = response["id"].as_u64().and_then(|id| id.try_into().ok());
         let no_id = || SchemaError::Unavailable("its response has no id".to_owned());
@@ -303,7 +374,9 @@ impl SchemaRegistryEndpoint {
                 let (base, _) = url.split_once("/ccompat/").ok_or(SchemaError::NotFound)?;
                 self.http.get(format!("{base}/registry/v3/{path}"))
             }
-            Call::Post(path, body) => self.http.post(format!("{url}/{path}")).json(body),
+            Call::Post(path, body) | Call::PostIfSupported(path, body) => {
+                self.http.post(format!("{url}/{path}")).json(body)
+            }
         };
         let (status, body) = self.exchange(request).await?;
         if status.is_success() {
@@ -314,7 +387,10 @@ impl SchemaRegistryEndpoint {
         let fault: Fault = serde_json::from_slice(&body).unwrap_or_default();
         let message = shorten(fault.message.unwrap_or_default());
         Err(match (call, status.as_u16()) {
-            (Call::Post(..), 400 | 409 | 413 | 422) => SchemaError::Unusable(message),
+            (Call::Post(..) | Call::PostIfSupported(..), 400 | 409 | 413 | 422) => {
+                SchemaError::Unusable(message)
+            }
+            (Call::PostIfSupported(..), 404 | 405) => SchemaError::NotFound,
             (Call::GetIfSupported(_) | Call::GetFromApicurio(_), 404) => SchemaError::NotFound,
             (Call::GetSchema(_), 403) => SchemaError::Forbidden,
             _ if NOT_FOUND_CODES.contains(&fault.error_code) => SchemaError::NotFound,
@@ -348,6 +424,21 @@ impl SchemaRegistryEndpoint {
             }
         }
         Ok((status, body))
+    }
+}
+
+fn schema_body(type_name: &str, schema: &SchemaDefinition) -> Value {
+    json!({
+        "schemaType": type_name,
+        "schema": schema.text,
+        "references": schema.references,
+    })
+}
+
+fn if_found<T>(response: Result<T, SchemaError>) -> Result<Option<T>, SchemaError> {
+    match response {
+        Err(SchemaError::NotFound) => Ok(None),
+        response => response.map(Some),
     }
 }
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use sluice_types::{Pattern, QueueName, TopicName};
+
 use super::client::MAX_RESPONSE_BYTES;
 use super::references::MAX_REFERENCE_BYTES;
 use crate::WorkerConfig;
@@ -29,6 +31,22 @@ pub struct SchemaRegistryConfig {
     /// The most bytes of the texts that are fetched at the same time.
     pub text_bytes: u64,
     pub workers: WorkerConfig,
+    pub required_for_keys: SchemaTopics,
+    pub required_for_values: SchemaTopics,
+}
+
+/// The topics whose keys, or whose values, must fit the topic's own subject.
+#[derive(Clone, Debug, Default)]
+pub struct SchemaTopics(pub Vec<Pattern>);
+
+impl SchemaTopics {
+    /// A pattern leaves out the default dead-letter topics: a queue must be able to store any
+    /// record there, above all one that nobody could read.
+    pub fn contains(&self, topic: &TopicName) -> bool {
+        let name = topic.as_str();
+        self.0.iter().any(|pattern| pattern.matches(name))
+            && !name.ends_with(QueueName::DEAD_LETTER_SUFFIX)
+    }
 }
 
 impl SchemaRegistryConfig {

@@ -1,7 +1,8 @@
 //! Reads schemas from a schema registry with Confluent's API.
 //!
 //! ```text
-//!   producers, sessions ──▶ schemas.rs   finds, compiles and registers schemas
+//!   producers, sessions ──▶ schemas.rs   finds and compiles schemas
+//!                              ├─ registration.rs checks and registers new ones
 //!                              ├─ cache.rs        compiled schemas, within a number of bytes
 //!                              ├─ references.rs   the schemas that a schema references
 //!                              ├─ sharing.rs      one task for all callers
@@ -23,6 +24,9 @@ mod sharing;
 mod tests;
 
 pub use client::check_certificates;
-pub use config::{SchemaRegistryConfig, SchemaRegistryCredentials};
+pub use config::{SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics};
 pub use documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
-pub use schemas::{CachedSchemaRegistry, RegisteredSchema, RegistrationError, SchemaError};
+pub use schemas::{
+    CachedSchemaRegistry, RegisteredSchema, Registration, RegistrationError, SchemaDraft,
+    SchemaError,
+};

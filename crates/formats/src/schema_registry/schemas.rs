@@ -1,5 +1,7 @@
 //! Caches the schemas of the schema registry.
 
+mod registration;
+
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,13 +11,13 @@ use futures::future::BoxFuture;
 use moka::future::{Cache, CacheBuilder};
 use parking_lot::Mutex;
 use sluice_runtime::{Deadline, Permit, Permits};
-use sluice_types::{Format, PrincipalName};
+use sluice_types::{Format, PrincipalName, TopicName};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::cache::SchemaCache;
 use super::client::SchemaRegistryClient;
-use super::config::SchemaRegistryConfig;
+use super::config::{SchemaRegistryConfig, SchemaTopics};
 use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery};
 use super::metrics::SchemaRegistryMetrics;
 use super::references::{context_of, fetch_references};
@@ -26,6 +28,7 @@ use crate::schema::{
     parse_on_thread, record_name, shorten,
 };
 use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
+pub use registration::{Registration, RegistrationError, SchemaDraft};
 
 /// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one.
 const SMALL_CACHE_DIVISOR: u64 = 64;
@@ -112,15 +115,6 @@ impl RegisteredSchema {
     }
 }
 
-/// Why a schema was not registered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegistrationError {
-    /// The schema is not valid, or not compatible with the earlier versions of its subject.
-    Refused(String),
-    /// The schema registry cannot be reached, or does not allow this node to register schemas.
-    Unavailable(String),
-}
-
 /// Why a schema is not available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaError {
@@ -165,6 +159,8 @@ pub struct CachedSchemaRegistry {
 
 struct CachedSchemaRegistryInner {
     client: SchemaRegistryClient,
+    required_for_keys: SchemaTopics,
+    required_for_values: SchemaTopics,
     by_id: SchemaCache,
     loads: Permits,
     workers: Arc<Workers>,
@@ -193,13 +189,6 @@ struct CachedSchemaRegistryInner {
     /// The runtime for requests to the schema registry. If a request ran on the thread of one
     /// session, it would also end for other callers when that thread ends.
     runtime: Handle,
-}
-
-#[derive(Hash)]
-struct Registration {
-    subject: String,
-    format: Format,
-    schema: SchemaDefinition,
 }
 
 /// A version of a subject.
@@ -258,6 +247,8 @@ impl CachedSchemaRegistry {
         let loads = (config.text_bytes / SchemaRegistryConfig::LOAD_BYTES).max(1) as usize;
         let inner = CachedSchemaRegistryInner {
             client: SchemaRegistryClient::new(config, metrics)?,
+            required_for_keys: config.required_for_keys.clone(),
+            required_for_values: config.required_for_values.clone(),
             by_id: SchemaCache::new(usize::try_from(schema_bytes).unwrap_or(usize::MAX)),
             loads: Permits::new(loads, (loads / 4).max(1)),
             workers: Arc::new(Workers::new(config.workers.clone(), Handle::current())),
@@ -292,6 +283,21 @@ impl CachedSchemaRegistry {
             inner: Arc::clone(&self.inner),
             principal: principal.cloned(),
         }
+    }
+
+    /// Returns whether the keys of this topic must fit the subject `<topic>-key`.
+    pub fn is_required_for_keys(&self, topic: &TopicName) -> bool {
+        self.inner.required_for_keys.contains(topic)
+    }
+
+    /// Returns whether the values of this topic must fit the subject `<topic>-value`.
+    pub fn is_required_for_values(&self, topic: &TopicName) -> bool {
+        self.inner.required_for_values.contains(topic)
+    }
+
+    /// Returns whether the keys or the values of this topic must fit its subjects.
+    pub fn is_required_for(&self, topic: &TopicName) -> bool {
+        self.is_required_for_keys(topic) || self.is_required_for_values(topic)
     }
 
     /// Returns the schema to which a client refers.
@@ -417,41 +423,6 @@ impl CachedSchemaRegistry {
         Box::pin(self.run_until(async move { inner.client.get(&query).await }, deadline))
     }
 
-    /// Registers a schema as the next version of a subject, unless it is a version already, and
-    /// returns its id. A schema with which no record could be written is not registered.
-    ///
-    /// # Errors
-    /// [`RegistrationError`]. If the schema registry did not respond, it may have the schema.
-    pub fn register(
-        &self,
-        subject: String,
-        format: Format,
-        schema: SchemaDefinition,
-        deadline: Deadline,
-    ) -> BoxFuture<'_, Result<SchemaId, RegistrationError>> {
-        let new = Arc::new(Registration {
-            subject,
-            format,
-            schema,
-        });
-        Box::pin(async move {
-            let key = self.inner.hasher.hash_one(&new);
-            if let Some(id) = self.inner.registered.get(&key).await {
-                return Ok(id);
-            }
-            let register = |callers| self.clone().register_new(key, Arc::clone(&new), callers);
-            let tasks = &self.inner.registering;
-            let registered = self.share(tasks, key, register, deadline).await;
-            registered.map_err(|error| match error {
-                SchemaError::Unavailable(reason) => RegistrationError::Unavailable(reason),
-                SchemaError::Unusable(reason) => RegistrationError::Refused(reason),
-                SchemaError::TooSlow => RegistrationError::Unavailable(error.to_string()),
-                SchemaError::NotFound => RegistrationError::Refused(error.to_string()),
-                SchemaError::Forbidden => RegistrationError::Unavailable(error.to_string()),
-            })
-        })
-    }
-
     /// Returns whether a version of the subject has this id. Only `true` is cached.
     ///
     /// # Errors
@@ -468,11 +439,9 @@ impl CachedSchemaRegistry {
                 return Ok(true);
             }
             let inner = Arc::clone(&self.inner);
-            let asking = async move { inner.client.subjects(id).await };
-            // If the URL of the registry has a context, subjects begin with it.
-            let is_same =
-                |known: &String| known[context_of(known).map_or(0, str::len)..] == *subject;
-            let is_found = self.run_until(asking, deadline).await?.iter().any(is_same);
+            let name = subject.to_owned();
+            let asking = async move { inner.client.is_in_subject(id, &name).await };
+            let is_found = self.run_until(asking, deadline).await?;
             if is_found {
                 self.inner.registered.insert(key, id).await;
             }
@@ -678,48 +647,6 @@ impl CachedSchemaRegistry {
         stored.ok_or(Failure::Own(
             "the schemas that are in use leave no memory for this one: raise limits.memory_bytes",
         ))
-    }
-
-    async fn register_new(
-        self,
-        key: u64,
-        new: Arc<Registration>,
-        callers: Callers<Outcome<SchemaId>>,
-    ) -> Outcome<SchemaId> {
-        let inner = &self.inner;
-        if let Some(id) = inner.registered.get(&key).await {
-            return Ok(id);
-        }
-        check_subject(&new.subject)?;
-        let schema_type = schema_type(new.format)?;
-        let documents =
-            fetch_references(&inner.client, &new.subject, new.schema.clone(), schema_type).await?;
-        let source = inner.source(schema_type, documents);
-        let permit = self
-            .acquire_worker_unless(&source, callers.closed())
-            .await?;
-        let (_, default_type) = inner.try_compile(&permit, &source).await?;
-        drop(permit);
-        default_type.map_err(SchemaError::Unusable)?;
-        let id = (inner
-            .client
-            .register(&new.subject, schema_type, &new.schema))
-        .await?;
-        inner.latest.invalidate(&new.subject).await;
-        // The subject can be an alias for one of another context. The registry may have changed the
-        // text, so its own responses are compared.
-        let alone = in_context(inner.client.get(&SchemaQuery::Id(id)).await)?;
-        let fingerprint = inner.fingerprint(&alone);
-        match inner.client.get_in_subject(id, &new.subject).await {
-            Ok(it) if inner.fingerprint(&it) != fingerprint => return Err(other_context().into()),
-            Ok(_) | Err(SchemaError::NotFound) => {}
-            Err(error) => return Err(error.into()),
-        }
-        if (inner.by_id.get(id)).is_some_and(|known| known.fingerprint != fingerprint) {
-            inner.by_id.remove(id);
-        }
-        inner.registered.insert(key, id).await;
-        Ok(id)
     }
 
     /// Waits until this principal may use a worker for the source with this key.

@@ -50,11 +50,16 @@ fn record_with(field: &str, of: &str) -> String {
     json!({"type": "record", "name": field, "fields": [{"name": field, "type": of}]}).to_string()
 }
 
-fn definition(text: &str) -> SchemaDefinition {
-    SchemaDefinition {
+fn registration(subject: &str, format: Format, text: &str) -> Arc<Registration> {
+    let schema = SchemaDefinition {
         text: text.to_owned(),
         references: Vec::new(),
-    }
+    };
+    Arc::new(Registration {
+        subject: subject.to_owned(),
+        format,
+        schema,
+    })
 }
 
 /// An Avro schema that needs about 56 bytes for each symbol.
@@ -100,8 +105,8 @@ async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
     }
     let registry = serve(responses).await;
     for subject in [":.staging:people", "alias", "newer"] {
-        let new = registry.register(subject.to_owned(), Format::Avro, definition(&age), soon());
-        let refused = new.await;
+        let new = registration(subject, Format::Avro, &age);
+        let refused = registry.register(&new, soon()).await;
         assert!(
             matches!(&refused, Err(RegistrationError::Refused(it)) if it.contains("context")),
             "{subject}: {refused:?}"
@@ -222,8 +227,9 @@ async fn a_schema_above_the_limit_is_refused_with_the_limit() {
     for ((name, small), (_, large)) in schemas_of(10).into_iter().zip(schemas_of(15_000)) {
         let format = SchemaType::named(name).unwrap().format;
         let register = async |registry: &CachedSchemaRegistry, text: &str| {
-            let new = registry.register("t".to_owned(), format, definition(text), soon());
-            new.await
+            registry
+                .register(&registration("t", format, text), soon())
+                .await
         };
         let registered = register(&start(name, &small).await, &small).await;
         assert_eq!(registered, Ok(SchemaId::Number(1)), "{name}");
@@ -333,6 +339,8 @@ async fn only_as_many_schemas_are_fetched_at_once_as_their_texts_have_memory() {
         cache_bytes: CACHE_BYTES,
         text_bytes: 16 << 20,
         workers: WORKERS,
+        required_for_keys: Default::default(),
+        required_for_values: Default::default(),
     };
     let registry = CachedSchemaRegistry::start(&config, &prometheus::Registry::new()).unwrap();
     let begin = |principal| of(&registry, principal).begin_load(soon()).now_or_never();

@@ -50,6 +50,8 @@ impl FakeSchemaRegistry {
             cache_bytes: CACHE_BYTES,
             text_bytes: 16 * SchemaRegistryConfig::LOAD_BYTES,
             workers: crate::tests::WORKERS,
+            required_for_keys: Default::default(),
+            required_for_values: Default::default(),
         };
         tokio::spawn(Arc::clone(&fake).serve(listener));
         let schemas = CachedSchemaRegistry::start(&config, &prometheus::Registry::new()).unwrap();

@@ -70,7 +70,7 @@ async fn a_value_that_needs_too_much_memory_is_refused_with_the_limit() {
 
     let value = numbers(2_000);
     let headers = RecordHeaders::empty();
-    assert!(any.needs_worker(value.to_string().as_bytes(), 1 << 20));
+    assert!(any.needs_worker(value.to_string().as_bytes(), headers, 1 << 20));
     let written = write(&any, &value).await.unwrap().unwrap();
     let (_, schemas) = fetch(&registry, &written, headers).await;
     let read = read_value(&schemas, Format::Protobuf, &written, headers);

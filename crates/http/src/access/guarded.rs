@@ -2,8 +2,9 @@
 
 use sluice_access::usage::RecordCounts;
 use sluice_access_rules::RequiredRights;
+use sluice_formats::Serializer;
 use sluice_kafka::admin::Admin;
-use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, TopicTail};
+use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, RefusedRecords, TopicTail};
 use sluice_runtime::{Deadline, Reservation};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, ReadFilter, TopicName};
@@ -36,6 +37,23 @@ impl RequestProducers<'_> {
         let identity = self.request.caller().kafka_identity();
         let asking = self.producers.partition_count(topic, &identity, deadline);
         asking.await
+    }
+
+    /// Returns the records that would be refused, like [`Producers::find_refused`].
+    ///
+    /// # Errors
+    /// Those of [`Producers::find_refused`].
+    pub async fn find_refused(
+        &self,
+        records: &ProduceRequest,
+        serializers: [Serializer; 2],
+        body: &Reservation,
+        deadline: Deadline,
+    ) -> Result<RefusedRecords, Error> {
+        let identity = self.request.caller().kafka_identity();
+        self.producers
+            .find_refused(records, serializers, body, &identity, deadline)
+            .await
     }
 
     /// Puts records into the queue of the caller's producer, like [`Producers::enqueue`].

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sluice_formats::Serializer;
+use sluice_formats::{RequiredSubject, Serializer};
 use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_runtime::{Deadline, Reservation};
-use sluice_types::Limit;
+use sluice_types::{Limit, RecordHeaders};
 use tokio::time::{Instant, timeout_at};
 
 use super::record::{ProducerRecord, RecordError};
@@ -29,6 +29,22 @@ pub struct Converter {
 
 /// The records that cannot be converted, by their index.
 pub type RefusedRecords = BTreeMap<usize, RecordError>;
+
+/// The subject that a topic requires for the keys or for the values of a request.
+struct Requirement {
+    subject: RequiredSubject,
+    /// Whether the request's own format encodes them with a version of that subject.
+    is_encoded: bool,
+}
+
+impl Requirement {
+    fn of(serializer: &Serializer) -> Option<Self> {
+        Some(Self {
+            subject: serializer.required_subject()?.clone(),
+            is_encoded: serializer.has_schema(),
+        })
+    }
+}
 
 struct RequestMemory {
     added: Reservation,
@@ -78,10 +94,62 @@ impl Converter {
     }
 
     /// Replaces the texts in the records by their bytes, with the serializers of keys and values.
+    /// Every record of a client passes here, so this is also where a topic requires its schema.
     ///
     /// # Errors
-    /// [`Error::LimitReached`], [`Error::RequestTooLarge`]. The records are lost then.
+    /// [`Error::LimitReached`], [`Error::RequestTooLarge`], [`Error::SchemaRegistryUnavailable`].
+    /// The records are lost then.
     pub async fn convert(
+        &mut self,
+        serializers: [Serializer; 2],
+        records: &mut Vec<ProducerRecord>,
+    ) -> Result<RefusedRecords, Error> {
+        let requirements = serializers.each_ref().map(Requirement::of);
+        let mut refused = self.serialize(serializers, records).await?;
+        if requirements.iter().any(Option::is_some) {
+            let mut unfit = Box::pin(self.check(&requirements, records, &refused)).await?;
+            refused.append(&mut unfit);
+        }
+        Ok(refused)
+    }
+
+    /// Passes the bytes that no schema has encoded through the checkers of the required subjects.
+    async fn check(
+        &mut self,
+        requirements: &[Option<Requirement>; 2],
+        records: &mut Vec<ProducerRecord>,
+        refused: &RefusedRecords,
+    ) -> Result<RefusedRecords, Error> {
+        // The keys and values that need no check are nulls meanwhile.
+        let mut set_aside = Vec::with_capacity(records.len());
+        for (index, record) in records.iter_mut().enumerate() {
+            let is_refused = refused.contains_key(&index);
+            let take = |part: usize, bytes: &mut Option<Bytes>, is_base64: &mut bool| {
+                let was_base64 = std::mem::take(is_base64);
+                let requirement = requirements[part].as_ref();
+                let needs_check = requirement.is_some_and(|it| was_base64 || !it.is_encoded);
+                bytes.take_if(|_| is_refused || !needs_check)
+            };
+            let key = take(0, &mut record.key, &mut record.is_key_base64);
+            let value = take(1, &mut record.value, &mut record.is_value_base64);
+            set_aside.push([key, value]);
+        }
+        let mut checkers = [Serializer::unchanged(), Serializer::unchanged()];
+        for (part, requirement) in requirements.iter().enumerate() {
+            if let Some(Requirement { subject, .. }) = requirement {
+                let fetching = subject.checker(bytes_of(records, part), self.deadline);
+                checkers[part] = fetching.await?;
+            }
+        }
+        let unfit = self.serialize(checkers, records).await?;
+        for (record, [key, value]) in records.iter_mut().zip(set_aside) {
+            record.key = key.or(record.key.take());
+            record.value = value.or(record.value.take());
+        }
+        Ok(unfit)
+    }
+
+    async fn serialize(
         &mut self,
         serializers: [Serializer; 2],
         records: &mut Vec<ProducerRecord>,
@@ -172,10 +240,22 @@ fn text_of(record: &ProducerRecord, part: usize) -> (Option<&Bytes>, bool) {
     }
 }
 
+/// Returns the keys (0) or the values (1) that are not null, each with the headers of its record.
+fn bytes_of(
+    records: &[ProducerRecord],
+    part: usize,
+) -> impl Iterator<Item = (&[u8], &RecordHeaders)> {
+    let records = records.iter();
+    records.filter_map(move |record| Some((&text_of(record, part).0?[..], &record.headers)))
+}
+
 impl Job {
     fn needing_worker(&self, part: usize) -> Vec<usize> {
         let needs_worker = |index: &usize| match text_of(&self.records[*index], part) {
-            (Some(text), false) => self.serializers[part].needs_worker(text, self.max_record_bytes),
+            (Some(text), false) => {
+                let headers = &self.records[*index].headers;
+                self.serializers[part].needs_worker(text, headers, self.max_record_bytes)
+            }
             _ => false,
         };
         (0..self.records.len()).filter(needs_worker).collect()

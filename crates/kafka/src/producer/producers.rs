@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_formats::Serializer;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
-use sluice_runtime::{Budget, Deadline, Reservation};
+use sluice_runtime::{Budget, Deadline, Reservation, work};
 use sluice_types::{KafkaIdentity, Limit, PrincipalName, TopicName};
 use tokio::time::{Instant, timeout_at};
 
 use super::account_producers::ProducerSlot;
 use super::config::{Linger, ProducerConfig};
-use super::convert::Converter;
+use super::convert::{Converter, RefusedRecords};
 use super::delivery::{Delivery, DeliveryTracker};
 use super::enqueue::{Enqueuer, Interruption, RecordSerializer, traceparent};
 use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::{ProducerMetrics, ProducerTotals};
-use super::record::{Compression, ProduceRequest, trace_cost};
+use super::record::{Compression, ProduceRequest, ProducerRecord, trace_cost};
 use super::topic_cache::TopicCache;
 use crate::accounts::KafkaAccount;
 use crate::{Error, Feature, Kafka};
@@ -104,6 +105,44 @@ impl Producers {
             .topics
             .partition_count(topic, deadline)
             .await
+    }
+
+    /// Returns the records that [`enqueue`](Self::enqueue) would refuse if it had these
+    /// serializers, and writes none. The copies of the records count in the budget of `body`.
+    ///
+    /// # Errors
+    /// As [`enqueue`](Self::enqueue).
+    pub async fn find_refused(
+        &self,
+        request: &ProduceRequest,
+        serializers: [Serializer; 2],
+        body: &Reservation,
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> Result<RefusedRecords, Error> {
+        self.0.kafka.check_circuit_breaker()?;
+        let account = self.0.kafka.accounts.get(identity).await?;
+        let max_record_bytes = self.max_record_bytes();
+        let serializer = RecordSerializer {
+            partition_count: partition_count(&account.producers.topics, request, deadline).await?,
+            max_record_bytes,
+            traceparent: None,
+        };
+        let mut converter = Converter::new(body, body.amount(), max_record_bytes, deadline);
+        let copy_bytes = |it: &ProducerRecord| size_of::<ProducerRecord>() + it.headers.size();
+        let copied_bytes: usize = request.records.iter().map(copy_bytes).sum();
+        converter.count_added(copied_bytes as u64)?;
+        let mut records = request.records.clone();
+        let mut refused = converter.convert(serializers, &mut records).await?;
+        let checking = work::by_size(body.principal(), copied_bytes, move || {
+            for (index, record) in records.iter().enumerate() {
+                if let Err(error) = serializer.serialize(record) {
+                    refused.entry(index).or_insert(error);
+                }
+            }
+            refused
+        });
+        Ok(checking.await?)
     }
 
     /// Puts the records of a request into a producer's queue, in order. If it returns an error,

@@ -83,7 +83,8 @@ impl ProduceRequest {
     ) -> Result<(Serializer, Serializer), sluice_formats::Error> {
         let key = (self.key_format, &self.key_schema);
         let value = (self.value_format, &self.value_schema);
-        let registry = registry.filter(|_| self.needs_schemas());
+        let registry =
+            registry.filter(|it| self.needs_schemas() || it.is_required_for(&self.topic));
         let registry = registry.map(|registry| registry.of(principal));
         Serializer::pair(&self.topic, key, value, registry.as_ref(), deadline).await
     }

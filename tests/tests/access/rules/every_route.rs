@@ -107,6 +107,12 @@ pub(super) async fn call_of(
         }
         // The node has no schema registry.
         ("GET", "/api/schemas") => (WithRights, 422, json!(null)),
+        ("POST", "/api/schemas") => {
+            let subject = "billing.orders-value";
+            let body =
+                json!({"subject": subject, "format": "avro", "schema": "int", "dry_run": true});
+            (WithRights, 422, body)
+        }
         ("POST", "/consume") => {
             let group = unique("billing-group");
             let body = json!({"topic": topic, "group_id": group, "timeout": 0});
@@ -235,7 +241,7 @@ pub(super) async fn call_of(
     if method == "GET" && path.ends_with("/reset-offsets") {
         path += &format!("?topic={topic}&to=latest&create=true");
     }
-    if path == "/api/schemas" {
+    if method == "GET" && path == "/api/schemas" {
         path += "?schema=billing.orders-value";
     }
     if path.contains("{id}") {

@@ -42,10 +42,13 @@ pub(super) async fn node() -> &'static TestNode {
     NODE.get_or_init(start).await
 }
 
-async fn node_builder(url: &str) -> TestNodeBuilder {
+/// Topics whose names begin with `strict` require their schema.
+pub(super) async fn node_builder(url: &str) -> TestNodeBuilder {
     TestNode::builder()
         .kafka(TestKafka::shared().await)
         .env(URL_VARIABLE, url)
+        .env("SLUICE_SCHEMA_REGISTRY__REQUIRED_FOR_VALUES", "strict*")
+        .env("SLUICE_SCHEMA_REGISTRY__REQUIRED_FOR_KEYS", "strict-keys*")
 }
 
 /// A topic for one test.
@@ -164,17 +167,17 @@ fn error_codes(response: &ApiResponse) -> Vec<Option<&str>> {
     entries.iter().map(coded).collect()
 }
 
-fn with_schema_id(id: u32, data: &[u8]) -> Vec<u8> {
+pub(super) fn with_schema_id(id: u32, data: &[u8]) -> Vec<u8> {
     [&[0], &id.to_be_bytes()[..], data].concat()
 }
 
 /// Returns the schema of a record with one string. Its data is the length and the string.
-fn note_schema() -> Value {
+pub(super) fn note_schema() -> Value {
     json!({"type": "record", "name": "Note", "fields": [{"name": "text", "type": "string"}]})
 }
 
 /// Encodes a record of [`note_schema`].
-fn encode_note(text: &str) -> Vec<u8> {
+pub(super) fn encode_note(text: &str) -> Vec<u8> {
     assert!(text.len() < 64);
     [&[u8::try_from(text.len() * 2).unwrap()], text.as_bytes()].concat()
 }

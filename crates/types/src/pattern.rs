@@ -29,7 +29,7 @@ impl Pattern {
 
     /// Like [`matches`](Self::matches), but an internal topic such as `__consumer_offsets` needs a
     /// pattern that begins with `__` itself.
-    pub(crate) fn grants_topic(&self, name: &str) -> bool {
+    pub fn grants_topic(&self, name: &str) -> bool {
         let (Self::Exact(text) | Self::Prefix(text)) = self;
         self.matches(name) && (text.starts_with("__") || !name.starts_with("__"))
     }

@@ -147,8 +147,8 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
     let listed: EventList = client.fetch(request).await?;
     let events = Vec::from_iter(listed.events.into_iter().map(Arc::unwrap_or_clone));
     let members = group.members.as_deref().unwrap_or_default();
-    if group.partitions.is_empty() && members.is_empty() && events.is_empty() && !group.partial {
-        let message = format!("The group {id} has no members and no offsets.");
+    if !group.exists && events.is_empty() {
+        let message = format!("There is no consumer group {id}.");
         return Err(Failure::new(EXIT_REFUSED, message));
     }
     let partitions = Table::of(&group.partitions)
@@ -166,7 +166,13 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
         .text("HOST", |member| &member.host)
         .text("PARTITIONS", |member| &member.assignment)
         .render_unless_empty();
-    let mut tables = vec![partitions, members, timeline(&events)];
+    let others = Vec::from_iter(group.other_offsets.0.iter());
+    let others = Table::of(&others)
+        .text("TOPIC NO LONGER READ", |(at, _)| &at.topic)
+        .number("PARTITION", |(at, _)| at.partition)
+        .number("COMMITTED", |(_, offset)| offset)
+        .render_unless_empty();
+    let mut tables = vec![partitions, others, members, timeline(&events)];
     if group.partial {
         tables.push("The group has members or offsets that you may not see.\n".to_owned());
     }
@@ -191,8 +197,8 @@ fn resets_table(resets: &[PartitionReset]) -> Table<'_, PartitionReset> {
         .number("PARTITION", |row| row.partition)
         .number("FROM", |row| row.from)
         .number("TO", |row| row.to)
-        .number("SKIPPED", |row| row.skipped)
-        .number("REPEATED", |row| row.repeated)
+        .number("MAX SKIPPED", |row| row.skipped)
+        .number("MAX REPEATED", |row| row.repeated)
 }
 
 /// Sends the offsets that the preview has shown.
@@ -213,8 +219,9 @@ async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure>
     if !args.yes {
         print_stderr(resets_table(resets).render());
     }
-    let question =
-        format!("Reset the offsets of {group} (records skipped: {skipped}, repeated: {repeated})?");
+    let question = format!(
+        "Reset the offsets of {group} (records skipped: up to {skipped}, repeated: up to {repeated})?"
+    );
     confirm(&question, args.yes)?;
 
     let offsets = |offset: fn(&PartitionReset) -> Offset| {
@@ -233,6 +240,7 @@ async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure>
     let body = ResetOffsetsRequest {
         offsets: offsets(|planned| planned.to),
         from: expected,
+        min_from: Some(offsets(|planned| planned.from.min(planned.to))),
         create: Some(args.create),
     };
     show_progress("Resetting");
@@ -243,7 +251,7 @@ async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure>
         return Ok(());
     }
     let why = response.error.as_deref();
-    let why = why.unwrap_or("The group has moved on meanwhile.");
+    let why = why.unwrap_or("The group's offsets have changed since the preview.");
     let message = format!("The reset is not confirmed for all partitions. {why}");
     Err(Failure::new(EXIT_REFUSED, message))
 }

@@ -95,6 +95,20 @@ impl EventLog {
         self.inner.lock().latest.get(id).cloned()
     }
 
+    /// Counts the matching events of queues that a principal has caused since a time, in milliseconds.
+    pub(crate) fn count_of_queues(
+        &self,
+        principal: Option<&PrincipalName>,
+        since: i64,
+        matches: impl Fn(&Event) -> bool,
+    ) -> usize {
+        let inner = self.inner.lock();
+        let share = inner.shares.get(&(principal.cloned(), Subject::Queue));
+        let newest_first = share.into_iter().flatten().rev();
+        let recent = newest_first.take_while(|entry| entry.event.at >= since);
+        recent.filter(|entry| matches(&entry.event)).count()
+    }
+
     /// Returns the events that match and whose numbers are above `after`, sorted by time, and the
     /// number of the last event.
     pub fn select(&self, after: u64, matches: impl Fn(&Event) -> bool) -> (Vec<Arc<Event>>, u64) {

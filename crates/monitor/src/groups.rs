@@ -242,36 +242,33 @@ impl Monitor {
         }
     }
 
-    /// Asks Kafka for the members of one group. The embedded broker cannot list them.
+    /// Asks Kafka for the members of one group. Returns `None` if it has no such group.
     ///
     /// # Errors
-    /// If Kafka refuses the request, or does not respond in time.
+    /// If Kafka refuses the request, or does not respond in time. [`Error::Unsupported`] with the embedded broker.
     pub async fn group_members(
         &self,
         group: &GroupId,
         reading: &GroupReading,
     ) -> Result<Option<Vec<MemberDescription>>, Error> {
         let admin = self.admin(identity_of(reading));
-        match admin.describe_groups(vec![group.clone()]).await {
-            Ok(groups) => Ok(Some(groups.into_iter().flat_map(|it| it.members).collect())),
-            Err(Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let mut described = admin.describe_groups(vec![group.clone()]).await?;
+        Ok(described.pop().map(|group| group.members))
     }
 
-    /// Asks Kafka in which topics a group has committed. The embedded broker cannot list them.
+    /// Asks Kafka for all offsets that a group has committed. The embedded broker cannot list them.
     ///
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
-    pub async fn committed_topics(
+    pub async fn committed_offsets(
         &self,
         group: &GroupId,
         reading: &GroupReading,
-    ) -> Result<BTreeSet<TopicName>, Error> {
+    ) -> Result<Offsets, Error> {
         let admin = self.admin(identity_of(reading));
         match admin.committed(group.clone(), None).await {
-            Ok(commits) => Ok(commits.topics().keys().cloned().collect()),
-            Err(Error::Unsupported(_)) => Ok(BTreeSet::new()),
+            Ok(commits) => Ok(commits.map(|_, (offset, _)| *offset)),
+            Err(Error::Unsupported(_)) => Ok(Offsets::new()),
             Err(error) => Err(error),
         }
     }

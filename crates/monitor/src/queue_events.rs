@@ -1,4 +1,5 @@
-//! Turns the changes of queues, and what operators do with their messages, into events.
+//! Turns what happens to queues into events. The node that serves a request adds its event, because the
+//! registry does not know who has changed a queue. Only the moves are found by watching the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use sluice_api_types::admin::{Event, EventKind};
 use sluice_raft::{Node, QueueRevision};
-use sluice_types::{NodeName, PrincipalName, QueueName, QueueSpec};
+use sluice_types::{NodeName, PrincipalName, QueueName};
 use tokio::time::timeout;
 
 use crate::Monitor;
@@ -14,10 +15,13 @@ use crate::Monitor;
 /// How often the owners are compared. The registry reports changes of the queues themselves.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// An action is frequent after so many events within [`FREQUENT_MS`].
+const FREQUENT_EVENTS: usize = 10;
+const FREQUENT_MS: i64 = 60_000;
+
 /// A queue as the registry had it at one time.
 struct SeenQueue {
     revision: QueueRevision,
-    spec: Arc<QueueSpec>,
     owner: Node,
 }
 
@@ -33,8 +37,36 @@ impl Monitor {
         principal: Option<&PrincipalName>,
         deed: &str,
     ) {
-        let who = principal.map_or("Someone", PrincipalName::as_str);
-        self.add_queue_event(queue, kind, principal, format!("{who} has {deed}."));
+        self.add_queue_event(queue, kind, principal, sentence(principal, deed));
+    }
+
+    /// Does the same for a change in the registry. Requests that race for the same change all succeed, so its
+    /// `revision` identifies the event.
+    pub fn note_queue_change(
+        &self,
+        queue: &QueueName,
+        revision: QueueRevision,
+        kind: EventKind,
+        principal: Option<&PrincipalName>,
+        deed: &str,
+    ) {
+        let id = format!("{queue}-{kind:?}-{revision:?}");
+        self.add_own_event(|_, node| Event {
+            principal: principal.cloned(),
+            ..self.queue_event(id, queue, node, kind, sentence(principal, deed))
+        });
+    }
+
+    /// Returns whether a principal does something to a queue so often that more events would hide the others.
+    pub fn is_frequent(
+        &self,
+        queue: &QueueName,
+        kind: EventKind,
+        principal: Option<&PrincipalName>,
+    ) -> bool {
+        let since = self.now().as_millis() - FREQUENT_MS;
+        let is_same = |event: &Event| event.kind == kind && event.queue.as_ref() == Some(queue);
+        self.events().count_of_queues(principal, since, is_same) >= FREQUENT_EVENTS
     }
 
     /// Adds an event that only this node has seen.
@@ -58,7 +90,7 @@ impl Monitor {
         loop {
             let now = self.seen_queues();
             if let (Some(before), Some(now)) = (&before, &now) {
-                self.note_changes(before, now);
+                self.note_moves(before, now);
             }
             before = now;
             let _ = timeout(INTERVAL, changes.changed()).await;
@@ -72,10 +104,9 @@ impl Monitor {
             return None;
         }
         let mut all = SeenQueues::new();
-        for (name, spec) in self.registry().queues() {
+        for (name, _) in self.registry().queues() {
             let seen = SeenQueue {
                 revision: self.registry().queue(&name).revision,
-                spec,
                 owner: self.parts.queues.owner(&name)?,
             };
             all.insert(name, seen);
@@ -83,39 +114,21 @@ impl Monitor {
         Some(all)
     }
 
-    fn note_changes(&self, before: &SeenQueues, now: &SeenQueues) {
-        let add = |name: &QueueName, queue: &SeenQueue, kind: EventKind, detail: String| {
-            let SeenQueue {
-                revision, owner, ..
-            } = queue;
-            let incarnation = owner.id.incarnation.get();
-            // The queue can return to a node, when that or the previous owner changes its state.
-            let previous = before.get(name).map_or(0, |it| it.owner.revision);
-            let id = format!(
-                "{name}-{kind:?}-{revision:?}-{incarnation:x}-{}-{previous}",
-                owner.revision
-            );
-            let event = self.queue_event(id, name, owner.id.name.clone(), kind, detail);
-            self.events().add(Arc::new(event), false);
-        };
-        for (name, queue) in now {
-            let Some(old) = before.get(name) else {
-                let topics = Vec::from_iter(queue.spec.topics.iter().map(|it| it.as_str()));
-                let detail = format!("It reads {}.", topics.join(", "));
-                add(name, queue, EventKind::QueueCreated, detail);
+    fn note_moves(&self, before: &SeenQueues, now: &SeenQueues) {
+        for (name, SeenQueue { revision, owner }) in now {
+            let Some(old) = before.get(name).filter(|old| old.owner.id != owner.id) else {
                 continue;
             };
-            if let Some((kind, detail)) = change_of_spec(&old.spec, &queue.spec) {
-                add(name, queue, kind, detail.to_owned());
-            }
-            if old.owner.id != queue.owner.id {
-                let detail = format!("Its previous owner was {}.", old.owner.id.name);
-                add(name, queue, EventKind::QueueMoved, detail);
-            }
-        }
-        for (name, queue) in before.iter().filter(|(name, _)| !now.contains_key(*name)) {
-            let detail = "Its topics keep their records.".to_owned();
-            add(name, queue, EventKind::QueueDeleted, detail);
+            let kind = EventKind::QueueMoved;
+            let incarnation = owner.id.incarnation.get();
+            // The queue can return to a node, when that or the previous owner changes its state.
+            let id = format!(
+                "{name}-{kind:?}-{revision:?}-{incarnation:x}-{}-{}",
+                owner.revision, old.owner.revision
+            );
+            let detail = format!("Its previous owner was {}.", old.owner.id.name);
+            let event = self.queue_event(id, name, owner.id.name.clone(), kind, detail);
+            self.events().add(Arc::new(event), false);
         }
     }
 
@@ -151,20 +164,7 @@ impl Monitor {
     }
 }
 
-fn change_of_spec(old: &QueueSpec, new: &QueueSpec) -> Option<(EventKind, &'static str)> {
-    if new.is_paused && !old.is_paused {
-        Some((
-            EventKind::QueuePaused,
-            "Deliveries stop until it is resumed.",
-        ))
-    } else if old.is_paused && !new.is_paused {
-        Some((
-            EventKind::QueueResumed,
-            "Messages are being delivered again.",
-        ))
-    } else if old != new {
-        Some((EventKind::QueueChanged, "Its settings were changed."))
-    } else {
-        None
-    }
+fn sentence(principal: Option<&PrincipalName>, deed: &str) -> String {
+    let who = principal.map_or("Someone", PrincipalName::as_str);
+    format!("{who} has {deed}.")
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::search::SearchPart::{self, Memory, Pages, Unpaged, Unread};
 use crate::state::Id;
 use crate::unfinished::{Purpose, ReadPage, Search};
-use crate::{BulkRequest, CancelledMessages, Error, MessageState, Queue};
+use crate::{BulkRequest, CancelledMessages, Error, MessageState, PreviewBound, Queue};
 
 /// Messages move while a cancel runs. It visits their places in the same direction, so that it misses none.
 const PARTS: &[SearchPart] = &[Unread, Memory, Pages, Unpaged];
@@ -23,6 +23,10 @@ const BATCH: usize = 20_000;
 struct Cancel<'a> {
     search: Search<'a>,
     is_preview: bool,
+    /// The only messages that may be ended.
+    bound: Option<&'a PreviewBound>,
+    /// The messages that the requests of a preview have counted.
+    counted: PreviewBound,
     /// The messages that were selected, and are not ended yet.
     pending: BTreeSet<Id>,
     result: CancelledMessages,
@@ -43,6 +47,7 @@ impl Queue {
             selector,
             after,
             is_preview,
+            bound,
         } = request;
         let parts = if *is_preview { PARTS_OF_PREVIEW } else { PARTS };
         let search = Search::new(
@@ -56,6 +61,8 @@ impl Queue {
         let mut cancel = Cancel {
             search: search.await?,
             is_preview: *is_preview,
+            bound: bound.as_ref().filter(|_| !is_preview),
+            counted: bound.clone().filter(|_| *is_preview).unwrap_or_default(),
             pending: BTreeSet::new(),
             result: CancelledMessages::default(),
         };
@@ -70,9 +77,11 @@ impl Queue {
         };
         self.0.flush().await?;
         let cursor = cancel.search.cursor;
+        cancel.counted.shorten();
         Ok(CancelledMessages {
             is_complete: is_over && !cursor.is_partial,
             next: (!is_over).then_some(cursor),
+            bound: is_preview.then_some(cancel.counted),
             ..cancel.result
         })
     }
@@ -106,11 +115,18 @@ impl Cancel<'_> {
         for found in step.selected {
             match found.message.state {
                 MessageState::Dead => {}
+                state if self.bound.is_some_and(|bound| !bound.contains(found.id)) => {
+                    let is_counted = state == MessageState::InFlight && before.part == Unpaged;
+                    self.result.in_flight += u64::from(is_counted);
+                }
                 _ if !self.is_preview => {
                     self.pending.insert(found.id);
                 }
                 MessageState::InFlight => self.result.in_flight += 1,
-                _ => self.result.count += 1,
+                _ => {
+                    self.result.count += 1;
+                    self.counted.insert(found.id);
+                }
             }
         }
         if let Some(ReadPage { stored, entries }) = step.page

@@ -14,7 +14,7 @@ use crate::dead_letters::{decode_copy, to_copy};
 use crate::message::deliver_at;
 use crate::selector::tenant_name;
 use crate::state::{Id, label};
-use crate::{Error, MessageState, ReasonCount, SearchCursor, Searched, Selector};
+use crate::{Error, MessageState, PreviewBound, ReasonCount, SearchCursor, Searched, Selector};
 
 /// The longest binary key that a list shows.
 const MAX_BINARY_KEY_BYTES: usize = 1_024;
@@ -173,10 +173,13 @@ pub struct BulkRequest {
     pub after: Option<SearchCursor>,
     /// Whether it only counts.
     pub is_preview: bool,
+    /// For a cancel, the result of its preview; in a preview, that of the previous request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bound: Option<PreviewBound>,
 }
 
 /// The result of cancelling the selected messages.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CancelledMessages {
     pub count: u64,
     /// How many were not cancelled, because workers have them.
@@ -184,6 +187,8 @@ pub struct CancelledMessages {
     /// False if others may be left: there is a next request, or some records could not be read.
     pub is_complete: bool,
     pub next: Option<SearchCursor>,
+    /// In a preview, the messages that it has counted so far.
+    pub bound: Option<PreviewBound>,
 }
 
 /// A dead letter, without its value.

@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 mod backpressure;
+mod bound;
 mod cancel;
 mod dead_letters;
 mod delivery_time;
@@ -59,6 +60,7 @@ mod unfinished;
 mod window;
 
 pub use backpressure::{Backpressure, Traffic};
+pub use bound::PreviewBound;
 pub use dead_letters::DeadLetterAction;
 pub use error::{Error, RecoveryCause};
 pub use group::{ForeignCommit, ForeignConsumers, GroupAhead};

@@ -12,9 +12,10 @@ use crate::delivery_time::DeliveryTime;
 use crate::engine::{Match, ReplayPlan};
 use crate::search::{BackwardScan, CATCH_UP_TIME, SearchBudget, SearchPart};
 use crate::shared::Inner;
-use crate::state::SourceId;
+use crate::state::{OffsetSet, SourceId};
 use crate::{
-    DeadLetter, Error, MessageState, Queue, ReplayId, ReplayState, SearchCursor, Selector,
+    DeadLetter, Error, MessageState, PreviewBound, Queue, ReplayId, ReplayState, SearchCursor,
+    Selector,
 };
 
 /// What a request needs after it has read the dead letters.
@@ -83,6 +84,8 @@ pub struct ReplayPreview {
     pub left_out: u64,
     /// Set if there are more records to count.
     pub next: Option<SearchCursor>,
+    /// The offsets that it has searched, without the selected ones that it leaves out.
+    pub bound: Option<PreviewBound>,
 }
 
 impl Inner {
@@ -109,7 +112,8 @@ impl Queue {
         self.0.lock().engine.replays().default_id(selection)
     }
 
-    /// Returns what a replay would do. If the queue knows its id, returns that replay.
+    /// Returns what a replay would do. If the queue knows its id, returns that replay. `after` and `bound`
+    /// are from the previous request of the preview.
     ///
     /// # Errors
     /// Those of [`start_replay`](Self::start_replay), and [`Error::InvalidCursor`].
@@ -118,6 +122,7 @@ impl Queue {
         id: &ReplayId,
         selection: &ReplaySelection,
         after: Option<&SearchCursor>,
+        bound: Option<PreviewBound>,
         deadline: Instant,
     ) -> Result<ReplayStatus, Error> {
         let this = &*self.0;
@@ -131,8 +136,10 @@ impl Queue {
         let mut scan = BackwardScan::new(this, isolation, ranges);
         let mut budget = SearchBudget::new(deadline);
         let mut preview = ReplayPreview::default();
+        let mut bound = bound.unwrap_or_default();
         let selector = &selection.selector;
         while let Some(batch) = scan.next(&mut budget).await? {
+            let mut left_out = OffsetSet::default();
             for record in &batch.records {
                 if !selector.matches_time(record.timestamp) {
                     continue;
@@ -146,16 +153,24 @@ impl Queue {
                         preview.unknown +=
                             u64::from(engine.jobs().final_state(job) == MessageState::Ended);
                     }
-                    Match::Yes | Match::Unknown => preview.left_out += 1,
+                    Match::Yes | Match::Unknown => {
+                        preview.left_out += 1;
+                        // Reminders between the other records would only make the bound long.
+                        if plan.may_include_later(record) {
+                            left_out.insert(record.offset.get());
+                        }
+                    }
                 }
             }
+            bound.add_all(batch.source, &left_out.missing_in(batch.offsets));
         }
         let is_over = cursor.continue_with(scan.rest());
         preview.next = (!is_over).then_some(cursor);
+        preview.bound = Some(bound);
         Ok(plan.preview(preview))
     }
 
-    /// Starts a replay. If the queue knows its id, returns that replay instead.
+    /// Starts a replay, within the `bound` of its preview. If the queue knows its id, returns that replay instead.
     ///
     /// # Errors
     /// [`Error::ReplayRunning`], [`Error::ReplayDiffers`], [`Error::TooManyDeadLetters`],
@@ -164,6 +179,7 @@ impl Queue {
         &self,
         id: &ReplayId,
         selection: &ReplaySelection,
+        bound: Option<&PreviewBound>,
         deadline: Instant,
     ) -> Result<ReplayStatus, Error> {
         let this = &*self.0;
@@ -173,7 +189,10 @@ impl Queue {
             Some(known) => known,
             None => {
                 this.lock().engine.replays().check_none_running()?;
-                let plan = self.plan_replay(id, selection, deadline).await?;
+                let mut plan = self.plan_replay(id, selection, deadline).await?;
+                if let Some(bound) = bound {
+                    plan.narrow_to(bound);
+                }
                 self.check_positions(&selection.selector, &plan).await?;
                 this.change(|engine| engine.replays().start(plan))?
             }

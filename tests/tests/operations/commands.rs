@@ -251,7 +251,9 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
     let skip = format!("groups reset-offsets {group} {topic} --offset 8");
     shell.expect(&skip, 64, "--partition").await;
     let skip = skip + " --partition 0";
-    shell.expect(&skip, 64, "skipped: 1, repeated: 0").await;
+    shell
+        .expect(&skip, 64, "skipped: up to 1, repeated: up to 0")
+        .await;
     shell.expect(&show, 0, &offsets).await;
     let skip = skip + " --yes";
     let new = unique("new");
@@ -415,7 +417,7 @@ async fn the_messages_of_a_queue_are_found_redriven_and_replayed() {
     let done = json!({"receipts": [receive(0).await]});
     queue.post("ack", done).await.expect(200);
     shell
-        .wait_for(&command("replays", ""), "running 1 of 2")
+        .wait_for(&command("replays", ""), "running up to 1")
         .await;
     shell.expect(&command("stop-replay", ""), 0, "stop").await;
     shell

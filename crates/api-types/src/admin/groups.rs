@@ -67,13 +67,17 @@ pub struct ListedGroup {
 
 /// A consumer group.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}]}))]
+#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}], "other_offsets": {}, "exists": true}))]
 pub struct GroupDescription {
     pub group_id: ApiGroupId,
     /// `null` with the broker of `sluice dev`, which cannot list them.
     #[schema(required)]
     pub members: Option<Vec<GroupMember>>,
     pub partitions: Vec<GroupPartition>,
+    /// Its offsets in the partitions that it no longer reads. Deleting the group removes them too.
+    pub other_offsets: ApiOffsets,
+    /// Whether Kafka or Sluice knows the group. Always true with the broker of `sluice dev`, which cannot tell.
+    pub exists: bool,
     /// `true` if members or topics are left out, because you may not see them. Otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,

@@ -5,8 +5,9 @@ use sluice_types::{Offset, Timestamp, TopicPartition};
 use crate::by_partition::ByPartition;
 use crate::prelude::*;
 
-/// `reset`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
-/// left there. `not_reset`: nothing has changed. `unknown`: the offset may have been reset, or a
+/// `reset`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, or is
+/// before its `min_from`, and was left there.
+/// `not_reset`: nothing has changed. `unknown`: the offset may have been reset, or a
 /// late commit may undo the reset; check the group's offset before you send the request again.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -117,6 +118,10 @@ pub struct ResetOffsetsRequest {
     /// These partitions of `offsets` are reset only if the group is at this offset.
     #[schema(value_type = Option<ApiOffsets>)]
     pub from: Option<ByPartition<ApiOffset>>,
+    /// These partitions of `offsets` are reset only if the group is at this offset or a later one. It limits
+    /// how many records are skipped, and lets consumers go on committing.
+    #[schema(value_type = Option<ApiOffsets>)]
+    pub min_from: Option<ByPartition<ApiOffset>>,
     /// Whether the group may be new, or new to a topic; by default `false`.
     pub create: Option<bool>,
 }

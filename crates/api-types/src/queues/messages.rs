@@ -242,6 +242,10 @@ with_selector! {
         pub dry_run: bool,
         /// The `next` of the previous response.
         pub after: Option<After>,
+        /// The `bound` of the last response of a dry run. The request then leaves out all messages that
+        /// the dry run has not counted.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub bound: Option<super::Bound>,
     }
 }
 
@@ -263,6 +267,10 @@ pub struct CancelResult {
     /// `null` at the end of the search.
     #[schema(required)]
     pub next: Option<String>,
+    /// Only in a dry run: what it has counted so far. Send it with `after`, and then with the real request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub bound: Option<String>,
 }
 
 /// The result of a cancel. `cancelled`: the message is not delivered any more; `in_flight`: it is too

@@ -29,6 +29,10 @@ with_selector! {
         pub dry_run: bool,
         /// The `next` of the previous response.
         pub after: Option<After>,
+        /// The `bound` of the last response of a dry run. The request then leaves out all messages that
+        /// the dry run has not counted.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub bound: Option<super::Bound>,
     }
 }
 
@@ -143,6 +147,10 @@ pub struct Replay {
     /// Set if a preview has more records to count. Send it as `after`, and add up these three counts.
     #[schema(required)]
     pub next: Option<String>,
+    /// Only in a dry run: what it has counted so far. Send it with `after`, and then with the real request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub bound: Option<String>,
     /// In a preview, a text for the person who decides.
     #[schema(required)]
     pub note: Option<String>,

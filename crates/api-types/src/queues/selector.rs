@@ -106,3 +106,10 @@ impl Serialize for BinaryKey {
 pub struct After(pub String);
 
 inline_schema!(After = json!({"type": "string"}));
+
+/// The `bound` of a dry run. Only the engine of queues can read it.
+#[derive(Clone, Serialize, Deserr)]
+#[deserr(error = FieldErrors, from(String) = Bound)]
+pub struct Bound(pub String);
+
+inline_schema!(Bound = json!({"type": "string"}));

@@ -1,7 +1,7 @@
 //! Lists consumer groups with their lag, and describes one with its members.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use sluice_api_types::admin::{
     GroupDescription, GroupList, GroupMember, GroupQuery, ListedGroup, NativeGroups,
@@ -117,7 +117,7 @@ operation! {
     /// A consumer group as Kafka knows it now, including members that are not sessions.
     ///
     /// It has the topics that its members read, and those of its sessions in the last 6 hours;
-    /// failing these, those with its offsets. A group that does not exist has no members and no partitions.
+    /// failing these, those with its offsets. For an unknown group, `exists` is false.
     ///
     /// On the client port, it needs the right for the group, and leaves out the topics and members that
     /// you may not see. It then has `partial`.
@@ -173,7 +173,20 @@ async fn describe(
 ) -> Result<GroupDescription, Problem> {
     let monitor = &request.state().monitor;
     let mut reading = scope.reading_of(&id);
-    let members = monitor.group_members(&id, &reading).await?;
+    let mut exists = scope.group(&id).is_some()
+        || monitor.registry().remembered_group(&id).is_some()
+        || request.state().queues.uses_group(&id);
+    let members = match monitor.group_members(&id, &reading).await {
+        Ok(None) => Some(Vec::new()),
+        Err(sluice_kafka::Error::Unsupported(_)) => {
+            exists = true;
+            None
+        }
+        described => {
+            exists = true;
+            described?
+        }
+    };
     let sessions = monitor.registry().sessions_by_instance_id(&id);
     let describe = |member: MemberDescription| {
         let session = member.instance_id.as_ref().and_then(|it| sessions.get(it));
@@ -195,16 +208,21 @@ async fn describe(
         let topics = member.assignment.topics().keys();
         reading.topics.extend(topics.cloned());
     }
+    let mut offsets = monitor.committed_offsets(&id, &reading).await?;
+    is_partial |= !offsets.topics().keys().all(|topic| scope.sees_topic(topic));
+    offsets.retain(|at, _| scope.sees_topic(&at.topic));
     if reading.topics.is_empty() {
-        reading.topics = monitor.committed_topics(&id, &reading).await?;
-        is_partial |= !reading.topics.iter().all(|topic| scope.sees_topic(topic));
-        reading.topics.retain(|topic| scope.sees_topic(topic));
+        reading.topics = offsets.topics().keys().cloned().collect();
     }
     let partitions = monitor.group_partitions(&id, &reading).await?;
+    let shown = HashSet::<_>::from_iter(partitions.iter().map(|it| (&it.topic, it.partition)));
+    offsets.retain(|at, _| !shown.contains(&(&at.topic, at.partition.get())));
     Ok(GroupDescription {
         group_id: ApiGroupId(id),
         members,
         partitions,
+        other_offsets: ApiOffsets(offsets),
+        exists,
         partial: is_partial,
     })
 }

@@ -6,7 +6,9 @@ use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
 
 use super::command::{ToQueue, bulk_effect, run_authorized};
-use super::selector::{check_scope, check_selector, cursor, for_audit, for_event, take_selector};
+use super::selector::{
+    check_scope, check_selector, cursor, for_audit, for_event, preview_bound, take_selector,
+};
 use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 use sluice_queues::{CancelledMessages, JobPosition};
@@ -60,6 +62,7 @@ impl Input for CancelInput {
         }
         let bulk = BulkRequest {
             selector,
+            bound: preview_bound(body.bound, body.dry_run, body.after.as_ref())?,
             after: cursor(body.after),
             is_preview: body.dry_run,
         };
@@ -77,14 +80,15 @@ async fn cancel(
 ) -> Result<Reply, Problem> {
     let is_preview = bulk.is_preview;
     let selection = for_event(&bulk.selector);
-    // Applications cancel many single jobs. The audit log only sums these requests, and they are no events.
+    // Applications cancel many single jobs. The audit log only sums these requests, and few become events.
     let is_repair = request.port() == PortKind::Admin
+        || bulk.bound.is_some()
         || (bulk.selector.job.is_none() && bulk.selector.key.is_none());
     if is_repair {
         request.note_selection(|| for_audit(&bulk.selector, is_preview));
     }
     let result = match bulk.selector.job {
-        Some(job) if !is_preview => {
+        Some(job) if !is_preview && bulk.bound.is_none() => {
             let result = queue.at_owner(request, Cancel(job)).await?;
             CancelResult {
                 result: Some(result),
@@ -92,6 +96,7 @@ async fn cancel(
                 in_flight: (result == Cancelled::InFlight).into(),
                 complete: true,
                 next: None,
+                bound: None,
             }
         }
         _ => {
@@ -102,10 +107,11 @@ async fn cancel(
                 in_flight: cancelled.in_flight,
                 complete: cancelled.is_complete,
                 next: cancelled.next.map(|cursor| cursor.to_string()),
+                bound: cancelled.bound.map(String::from),
             }
         }
     };
-    if is_repair && !is_preview && result.cancelled > 0 {
+    if !is_preview && result.cancelled > 0 && (is_repair || !cancels_often(request, &queue)) {
         let deed = format!(
             "cancelled {} of its messages, {selection}",
             result.cancelled
@@ -113,6 +119,12 @@ async fn cancel(
         queue.note_event(request, EventKind::MessagesCancelled, &deed);
     }
     Reply::json(&result)
+}
+
+fn cancels_often(request: &RequestContext, queue: &RequestedQueue) -> bool {
+    let principal = request.caller().principal().map(|it| &it.name);
+    let monitor = &request.state().monitor;
+    monitor.is_frequent(&queue.name, EventKind::MessagesCancelled, principal)
 }
 
 /// The command to end the message at a position.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
@@ -13,7 +14,7 @@ use super::command::{ToQueue, run_on_queue_thread, send_command};
 use super::description::{describe_queue, queue_description};
 use super::push::{self, ApiPush, push_description};
 use super::start;
-use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
+use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue, note_change};
 use crate::prelude::*;
 
 const START_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -196,14 +197,29 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     }
     spec.start = kept_start.unwrap_or(spec.start);
     let spec = Arc::new(spec);
-    let known = queues
+    let (known, previous) = queues
         .put(name, &spec, mode, request.caller(), deadline)
         .await?;
+    note_put(request, name, &known, previous.as_deref());
     // Until the owner has stored where the queue starts, new records or another PUT could move that.
     if spec.start != QueueStart::Earliest || mode == PutMode::Recover {
         wait_until_started(request, name, &known).await?;
     }
     describe_queue(request, name, &known).await
+}
+
+fn note_put(
+    request: &RequestContext,
+    name: &QueueName,
+    known: &KnownQueue,
+    previous: Option<&QueueSpec>,
+) {
+    let (kind, deed) = match previous {
+        None => (EventKind::QueueCreated, "created it"),
+        Some(spec) if *spec != *known.spec => (EventKind::QueueChanged, "changed its settings"),
+        Some(_) => return,
+    };
+    note_change(request, name, known.revision, kind, deed);
 }
 
 /// Returns the configuration of a recovery. The fields that its body leaves out keep their earlier values,
@@ -289,6 +305,13 @@ async fn delete(
             checked => checked?,
         }
         if queues.delete(name, &known).await? {
+            note_change(
+                request,
+                name,
+                known.revision,
+                EventKind::QueueDeleted,
+                "deleted it",
+            );
             return Ok(Reply::no_content());
         }
     }

@@ -137,6 +137,7 @@ impl Input for Selected {
             selector,
             after: cursor(body.after),
             is_preview: body.dry_run,
+            bound: None,
         };
         Ok(Self { queue, bulk })
     }

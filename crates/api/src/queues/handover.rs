@@ -1,10 +1,11 @@
 //! Hands the Kafka group of a queue over to consumers.
 
+use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::HandoverResult;
 use sluice_queues::HandoverState;
 
 use super::command::{ToQueue, run_authorized, send_command};
-use super::{MANAGE_ERRORS, ManagedQueue};
+use super::{MANAGE_ERRORS, ManagedQueue, note_change};
 use crate::prelude::*;
 use sluice_cluster::queues::{self, KnownQueue};
 use sluice_runtime::Deadline;
@@ -113,6 +114,16 @@ async fn try_handover(
         Ok(ready @ HandoverState::Ready(_)) => {
             let deleting = queues.delete(name, &paused);
             let is_deleted = deleting.await.map_err(unconfirmed)?;
+            if is_deleted {
+                let deed = "handed it over to consumers, and deleted it";
+                note_change(
+                    request,
+                    name,
+                    paused.revision,
+                    EventKind::QueueDeleted,
+                    deed,
+                );
+            }
             Ok(is_deleted.then_some(ready))
         }
         failed => {

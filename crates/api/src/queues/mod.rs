@@ -336,6 +336,19 @@ impl RequestedQueue {
     }
 }
 
+/// Adds the event for a change in the registry. `deed` is a verb phrase such as `paused it`.
+fn note_change(
+    request: &RequestContext,
+    name: &QueueName,
+    revision: sluice_raft::QueueRevision,
+    kind: EventKind,
+    deed: &str,
+) {
+    let principal = request.caller().principal().map(|it| &it.name);
+    let monitor = &request.state().monitor;
+    monitor.note_queue_change(name, revision, kind, principal, deed);
+}
+
 /// The JSON body of a request that manages a queue.
 trait ManagerBody: RequestType {
     /// Adds the errors that concern several fields.

@@ -1,6 +1,8 @@
 //! Pauses and resumes a queue.
 
-use super::ManagedQueue;
+use sluice_api_types::admin::EventKind;
+
+use super::{ManagedQueue, note_change};
 use crate::prelude::*;
 
 const PAUSE_ERRORS: &[Code] = &[
@@ -47,8 +49,16 @@ async fn set_paused<const IS_PAUSED: bool>(
 ) -> Result<Reply, Problem> {
     let queues = &request.state().queues;
     let deadline = request.times().work_deadline;
-    queues
+    let changed = queues
         .set_paused(&queue.name, IS_PAUSED, request.caller(), deadline)
         .await?;
+    if let Some(revision) = changed {
+        let (kind, deed) = if IS_PAUSED {
+            (EventKind::QueuePaused, "paused it")
+        } else {
+            (EventKind::QueueResumed, "resumed it")
+        };
+        note_change(request, &queue.name, revision, kind, deed);
+    }
     Ok(Reply::no_content())
 }

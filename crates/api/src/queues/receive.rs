@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
+use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use sluice_calls::problem::kafka_timeout;
 use sluice_cluster::queues::{
@@ -192,14 +193,19 @@ impl ReceiveParameters {
                 &name.default_dead_letter_topic(),
             ))?;
         }
-        Ok(queues
+        let created = queues
             .find_or_create(
                 name,
                 template,
                 request.caller(),
                 request.times().work_deadline,
             )
-            .await?)
+            .await?;
+        if let Some(revision) = created {
+            let deed = "created it by asking for messages";
+            super::note_change(request, name, revision, EventKind::QueueCreated, deed);
+        }
+        Ok(())
     }
 
     /// Returns a response without messages, in which every acknowledgement has this outcome.

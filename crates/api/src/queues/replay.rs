@@ -6,10 +6,12 @@ use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{
     RecordPosition, Replay, ReplayList, ReplayRequest, ReplayedPartition,
 };
-use sluice_queues::{ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
+use sluice_queues::{PreviewBound, ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
 
 use super::command::{ToQueue, run_authorized};
-use super::selector::{check_scope, check_selector, cursor, for_audit, take_selector};
+use super::selector::{
+    check_scope, check_selector, cursor, for_audit, preview_bound, take_selector,
+};
 use super::{
     INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest, RequestedQueue,
 };
@@ -76,6 +78,9 @@ fn describe(status: ReplayStatus) -> Replay {
         next: preview
             .and_then(|counted| counted.next.as_ref())
             .map(ToString::to_string),
+        bound: preview
+            .and_then(|counted| counted.bound.clone())
+            .map(String::from),
         note: preview.is_some().then(|| NOTE_ON_TIMES.to_owned()),
         repeated: status.is_repeated,
         partitions: partitions.collect(),
@@ -112,6 +117,7 @@ async fn replay(
     };
     check_scope(&selection.selector, is_all)?;
     let id = body.id;
+    let bound = preview_bound(body.bound, body.dry_run, body.after.as_ref())?;
     request.note_selection(|| {
         let mut shown = for_audit(&selection.selector, body.dry_run);
         shown["replay"] = json!(id);
@@ -122,10 +128,15 @@ async fn replay(
             id,
             selection,
             after: cursor(body.after),
+            bound,
         };
         queue.at_owner(request, command).await?
     } else {
-        let command = StartReplay { id, selection };
+        let command = StartReplay {
+            id,
+            selection,
+            bound,
+        };
         queue.at_owner(request, command).await?
     };
     if !body.dry_run && !status.is_repeated {
@@ -205,6 +216,8 @@ pub(super) struct PreviewReplay {
     id: Option<ReplayId>,
     selection: ReplaySelection,
     after: Option<SearchCursor>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bound: Option<PreviewBound>,
 }
 
 impl OwnerCall for PreviewReplay {
@@ -223,7 +236,7 @@ impl OwnerCall for PreviewReplay {
                 .id
                 .unwrap_or_else(|| queue.default_replay_id(&it.selection));
             queue
-                .preview_replay(&id, &it.selection, it.after.as_ref(), end)
+                .preview_replay(&id, &it.selection, it.after.as_ref(), it.bound, end)
                 .await
         })
         .await
@@ -235,6 +248,8 @@ impl OwnerCall for PreviewReplay {
 pub(super) struct StartReplay {
     id: Option<ReplayId>,
     selection: ReplaySelection,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bound: Option<PreviewBound>,
 }
 
 impl OwnerCall for StartReplay {
@@ -252,7 +267,9 @@ impl OwnerCall for StartReplay {
             let id = it
                 .id
                 .unwrap_or_else(|| queue.default_replay_id(&it.selection));
-            queue.start_replay(&id, &it.selection, end).await
+            queue
+                .start_replay(&id, &it.selection, it.bound.as_ref(), end)
+                .await
         })
         .await
     }

@@ -3,10 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sluice_api_types::queues::{
-    After, BinaryKey, Key, RecordPosition, RecordTime, integer, parse_time,
+    After, BinaryKey, Bound, Key, RecordPosition, RecordTime, integer, parse_time,
 };
 use sluice_queues::{
-    JobPosition, PageRequest, Position, SearchCursor, SelectedKey, Selector, ShownKey,
+    JobPosition, PageRequest, Position, PreviewBound, SearchCursor, SelectedKey, Selector, ShownKey,
 };
 
 use crate::prelude::*;
@@ -62,6 +62,21 @@ pub(super) use take_selector;
 /// Returns the place at which a request continues. [`check_selector`] has refused one that is not valid.
 pub(super) fn cursor(after: Option<After>) -> Option<SearchCursor> {
     SearchCursor::parse(&after?.0)
+}
+
+/// Parses the field `bound` of a request that may be a dry run, and may continue an earlier one.
+pub(super) fn preview_bound(
+    bound: Option<Bound>,
+    is_dry_run: bool,
+    after: Option<&After>,
+) -> Result<Option<PreviewBound>, Problem> {
+    if bound.is_some() && is_dry_run && after.is_none() {
+        return Err(invalid_field("bound", "needs after in a dry run"));
+    }
+    let parsed = bound.map(|bound| PreviewBound::try_from(bound.0));
+    parsed
+        .transpose()
+        .map_err(|message| invalid_field("bound", message))
 }
 
 pub(super) fn page_request(limit: Limit<100>, after: Option<After>) -> PageRequest {

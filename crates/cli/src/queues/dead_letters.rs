@@ -175,21 +175,27 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
     Ok(())
 }
 
+/// Returns the `dead_before` of an action that asks first. Dead letters that arrive during the question are
+/// not in its number, and must stay.
+async fn time_limit(queue: &Queue<'_>, args: &ActionArgs) -> Result<Option<i64>, Failure> {
+    if args.selector.is_one_position() || args.yes || args.dry_run {
+        return Ok(None);
+    }
+    let counts = count_reasons(queue, &args.selector).await?;
+    Ok(counts.last_at.map(|last| last + 1))
+}
+
 pub(super) async fn redrive(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
     let question = format!("Deliver dead letters of {} again", queue.name);
-    let body = |step| selection(args, None, step);
+    let dead_before = time_limit(queue, args).await?;
+    let body = |step| selection(args, dead_before, step);
     let result: RedriveResult = args.carry_out(queue, "redrive", body, &question).await?;
     report(queue, args, &result, "redriven")?;
     check_complete(result.complete)
 }
 
 pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
-    let mut dead_before = None;
-    if !args.selector.is_one_position() && !args.yes && !args.dry_run {
-        // Those that arrive during the question are not in its number.
-        let counts = count_reasons(queue, &args.selector).await?;
-        dead_before = counts.last_at.map(|last| last + 1);
-    }
+    let dead_before = time_limit(queue, args).await?;
     let question = format!(
         "Discard dead letters of {}, so that they can no longer be redriven",
         queue.name

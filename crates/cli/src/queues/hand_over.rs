@@ -1,17 +1,19 @@
 //! Hands the Kafka group of a queue over to consumers.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use sluice_api_types::fields::NoFields;
 use sluice_api_types::queues::{AwaitedMessage, HandoverResult, MessageState};
 use sluice_types::{Offsets, QueueName, counted};
+use tokio::signal::ctrl_c;
 use tokio::time::Instant;
 
 use super::Queue;
 use crate::admin_port::Failure;
 use crate::exit_status::EXIT_REFUSED;
 use crate::table::{Table, duration, plain};
-use crate::terminal::{confirm, show_progress};
+use crate::terminal::{confirm, print_stderr, show_progress};
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -51,8 +53,17 @@ async fn repeat_while_progressing(
 ) -> Result<HandoverResult, Failure> {
     let mut left_before = None;
     let mut changed_at = Instant::now();
+    let mut interrupted = pin!(ctrl_c());
     loop {
-        let result: HandoverResult = queue.act(&["hand-over"], &NoFields {}).await?;
+        let mut request = pin!(queue.act(&["hand-over"], &NoFields {}));
+        let result: HandoverResult = tokio::select! {
+            result = &mut request => result?,
+            // The node may still complete this request, and then the consumers must be started.
+            Ok(()) = &mut interrupted => {
+                print_stderr("Stopping after the current request.");
+                return request.await;
+            }
+        };
         let left = result.unfinished + result.unchecked;
         if left_before.is_some_and(|before| left < before) {
             changed_at = Instant::now();

@@ -4,7 +4,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use sluice_api_types::fields::Text;
 use sluice_api_types::queues::{
-    ActionResult, CancelRequest, CancelResult, FoundMessage, MessagePage, MessagePosition,
+    ActionResult, Bound, CancelRequest, CancelResult, FoundMessage, MessagePage, MessagePosition,
     MessageState, MessagesQuery, RecordPosition, RecordTime, RejectAtRequest,
 };
 use sluice_types::QueueName;
@@ -111,6 +111,10 @@ impl Partial for CancelResult {
 
     fn count(&self) -> u64 {
         self.cancelled
+    }
+
+    fn bound(&self) -> Option<Bound> {
+        self.bound.clone().map(Bound)
     }
 
     fn add(&mut self, earlier: Self) {
@@ -240,6 +244,7 @@ pub(super) async fn cancel(queue: &Queue<'_>, args: &CancelArgs) -> Result<(), F
             all: args.action.all,
             dry_run: step.dry_run,
             after: step.after,
+            bound: step.bound,
         })
     };
     let question = format!("Cancel messages of {}", queue.name);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use sluice_api_types::fields::NoFields;
-use sluice_api_types::queues::{Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
+use sluice_api_types::queues::{Bound, Replay, ReplayId, ReplayList, ReplayRequest, ReplayState};
 use sluice_types::QueueName;
 use tokio::time::sleep;
 
@@ -51,6 +51,10 @@ impl Partial for Replay {
         self.matching.unwrap_or(0)
     }
 
+    fn bound(&self) -> Option<Bound> {
+        self.bound.clone().map(Bound)
+    }
+
     fn add(&mut self, earlier: Self) {
         self.matching = Some(self.count() + earlier.count());
         self.unknown = Some(self.unknown.unwrap_or(0) + earlier.unknown.unwrap_or(0));
@@ -67,6 +71,7 @@ pub(super) async fn start(queue: &Queue<'_>, args: &StartArgs) -> Result<(), Fai
             all: args.action.all,
             dry_run: step.dry_run,
             after: step.after,
+            bound: step.bound,
         })
     };
     let mut replay: Replay = queue.preview("replay", body).await?;
@@ -77,7 +82,7 @@ pub(super) async fn start(queue: &Queue<'_>, args: &StartArgs) -> Result<(), Fai
         print_stderr(describe_preview(&replay));
         let question = format!("Deliver these messages to {} again?", queue.name);
         confirm(&question, args.action.yes)?;
-        replay = queue.act_to_end("replay", body).await?;
+        replay = queue.act_to_end("replay", body, replay.bound()).await?;
     }
     let text = if replay.repeated {
         format!(
@@ -165,14 +170,12 @@ fn positions(replay: &Replay) -> Option<String> {
     })
 }
 
-fn progress(replay: &Replay) -> String {
-    let offsets = replay.offsets;
-    // Stopping ends the remaining messages, so they can no longer be told from those that were replayed.
-    if matches!(replay.state, ReplayState::Stopping | ReplayState::Stopped) {
-        return format!("up to {offsets}");
+/// An offset that is not searched yet may have no selected record, so only the upper limit is known.
+fn messages_left(replay: &Replay) -> String {
+    match replay.remaining_offsets {
+        0 => "0".to_owned(),
+        offsets => format!("up to {offsets}"),
     }
-    let done = offsets.saturating_sub(replay.remaining_offsets + replay.deleted_offsets);
-    format!("{done} of {offsets}")
 }
 
 fn running(list: &ReplayList) -> Option<&Replay> {
@@ -185,7 +188,7 @@ fn replays_table(replays: &[Replay]) -> String {
     Table::of(replays)
         .text("REPLAY", |row| &row.id)
         .text("STATE", |row| row.state)
-        .number("OFFSETS DONE", progress)
+        .number("MESSAGES LEFT", messages_left)
         .number("OFFSETS DELETED", |row| row.deleted_offsets)
         .text("STARTED", |row| row.started_at.map(utc_time))
         .text("RANGE", range)
@@ -200,7 +203,7 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
     while args.wait
         && let Some(replay) = running(&list)
     {
-        show_progress(format_args!("Offsets done: {}", progress(replay)));
+        show_progress(format_args!("Messages left: {}", messages_left(replay)));
         sleep(PROGRESS_INTERVAL).await;
         list = queue.read(&["replays"], &NoFields {}).await?;
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use sluice_api_types::fields::Limit;
-use sluice_api_types::queues::{After, BinaryKey, FromTime, RecordPosition, UntilTime};
+use sluice_api_types::queues::{After, BinaryKey, Bound, FromTime, RecordPosition, UntilTime};
 use sluice_types::{Offset, QueueName};
 
 use super::Queue;
@@ -114,6 +114,11 @@ pub(super) trait Partial: DeserializeOwned {
     /// Returns how many messages it has, or counts.
     fn count(&self) -> u64;
 
+    /// Returns what limits an action to the messages that this preview has counted.
+    fn bound(&self) -> Option<Bound> {
+        None
+    }
+
     /// Adds the results of the earlier requests.
     fn add(&mut self, earlier: Self);
 }
@@ -141,6 +146,7 @@ impl Page {
 pub(super) struct Step {
     pub(super) dry_run: bool,
     pub(super) after: Option<After>,
+    pub(super) bound: Option<Bound>,
 }
 
 impl Queue<'_> {
@@ -164,23 +170,27 @@ impl Queue<'_> {
         Ok(total)
     }
 
-    /// Repeats an action until it has reached its end, and adds up the responses.
+    /// Repeats an action until it has reached its end, and adds up the responses. `bound` is from its preview.
     pub(super) async fn act_to_end<T: Partial, B: Serialize>(
         &self,
         action: &str,
         body: impl Fn(Step) -> B,
+        bound: Option<Bound>,
     ) -> Result<T, Failure> {
-        let body_after = |after| {
-            body(Step {
-                dry_run: false,
-                after,
-            })
+        let first = Step {
+            dry_run: false,
+            after: None,
+            bound: bound.clone(),
         };
-        let mut total: T = self.act(&[action], &body_after(None)).await?;
+        let mut total: T = self.act(&[action], &body(first)).await?;
         while let Some(next) = total.next() {
             show_progress(format_args!("Messages so far: {}", total.count()));
-            let after = After(next.to_owned());
-            let mut part: T = self.act(&[action], &body_after(Some(after))).await?;
+            let step = Step {
+                dry_run: false,
+                after: Some(After(next.to_owned())),
+                bound: total.bound().or_else(|| bound.clone()),
+            };
+            let mut part: T = self.act(&[action], &body(step)).await?;
             part.add(total);
             total = part;
         }
@@ -199,7 +209,7 @@ impl Queue<'_> {
                 ..step
             })
         };
-        self.act_to_end(action, dry_run).await
+        self.act_to_end(action, dry_run, None).await
     }
 }
 
@@ -215,6 +225,7 @@ impl ActionArgs {
         if self.dry_run {
             return queue.preview(action, body).await;
         }
+        let mut bound = None;
         if !self.selector.is_one_position() && !self.yes {
             let preview: T = queue.preview(action, &body).await?;
             if preview.count() == 0 {
@@ -224,8 +235,9 @@ impl ActionArgs {
                 &format!("{question} (number: {})?", preview.count()),
                 self.yes,
             )?;
+            bound = preview.bound();
         }
-        queue.act_to_end(action, body).await
+        queue.act_to_end(action, body, bound).await
     }
 
     /// Returns a line such as `Messages cancelled: 3.`.

@@ -137,7 +137,7 @@ pub(super) fn table(cluster: &ClusterResponse) -> String {
         }
         (Some(id), None) => format!(
             "cluster {id}, without a leader: no changes are possible\n\
-                 the table shows what this node knew last: nodes shown as alive may be gone\n\n"
+                 the table shows what this node knew last\n\n"
         ),
         (None, Some(leader)) => format!("{leader} alone, without cluster.data_dir\n\n"),
         (None, None) => "not in a cluster yet\n\n".to_owned(),
@@ -189,6 +189,8 @@ fn rate(per_second: f64) -> String {
 fn display_state(node: &ClusterNode) -> String {
     match node.state {
         ClusterNodeState::Dead if node.left => "left".to_owned(),
+        // Without a majority, nobody can declare it dead.
+        ClusterNodeState::Alive if node.access_rules.is_none() => "not responding".to_owned(),
         _ => plain(&node.state),
     }
 }
@@ -335,7 +337,7 @@ warning   dead_letters  queue q1      Text.
         let cluster = cluster(json!({"id": "6e1c", "leader": null, "term": 3, "nodes": []}));
         let expected = "\
 cluster 6e1c, without a leader: no changes are possible
-the table shows what this node knew last: nodes shown as alive may be gone
+the table shows what this node knew last
 
 NODE";
         assert!(table(&cluster).starts_with(expected), "{}", table(&cluster));

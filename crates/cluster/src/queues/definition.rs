@@ -65,7 +65,7 @@ impl From<Deadline> for StepDeadlines {
 impl ClusterQueues {
     /// Checks that a queue fits the template, and that the caller may work on it. If it does not
     /// exist, creates it with the configuration in its delivery log, or else with the defaults. It
-    /// does not bring a deleted queue back.
+    /// does not bring a deleted queue back. Returns the revision of a queue that it has created.
     ///
     /// # Errors
     /// [`Error::NotFound`] only if there are no `topics`. [`Error::Differs`]. Both only after a
@@ -77,18 +77,23 @@ impl ClusterQueues {
         template: &QueueTemplate,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<QueueRevision>, Error> {
         let fits = |known: &KnownQueue| template.matches(&known.spec);
         // A queue that this node knows works without a majority.
         if let Some(known) = self.lookup(name).filter(fits) {
-            return self.authorize_worker(name, &known, caller, deadline).await;
+            self.authorize_worker(name, &known, caller, deadline)
+                .await?;
+            return Ok(None);
         }
         self.0.registry.catch_up().await?;
+        let mut created = None;
         loop {
             if let Some(known) = self.lookup(name) {
                 self.authorize_worker(name, &known, caller, deadline)
                     .await?;
-                return fits(&known).then_some(()).ok_or(Error::Differs(known.spec));
+                return fits(&known)
+                    .then_some(created)
+                    .ok_or(Error::Differs(known.spec));
             }
             let topics = template.topics.clone().ok_or(Error::NotFound)?;
             let spec = Arc::new(QueueSpec {
@@ -108,7 +113,8 @@ impl ClusterQueues {
                     .await?
                     .unwrap_or(spec),
             };
-            self.try_put(name, entry, &spec, PutMode::ForWorker, caller, deadline)
+            created = self
+                .try_put(name, entry, &spec, PutMode::ForWorker, caller, deadline)
                 .await?;
         }
     }
@@ -168,6 +174,7 @@ impl ClusterQueues {
 
     /// Creates a queue, or changes its configuration. In any case, it creates the dead-letter
     /// topic if that is missing. A paused queue stays paused, even if only its log remembers that.
+    /// Also returns the configuration that the registry had before.
     ///
     /// # Errors
     /// [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],
@@ -179,7 +186,7 @@ impl ClusterQueues {
         mode: PutMode,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<KnownQueue, Error> {
+    ) -> Result<(KnownQueue, Option<Arc<QueueSpec>>), Error> {
         self.0.registry.catch_up().await?;
         self.authorize_configuration(name, spec, caller, deadline)
             .await?;
@@ -206,7 +213,8 @@ impl ClusterQueues {
                 }
                 QueueStatus::Missing | QueueStatus::Deleting(_) => None,
             };
-            if let Some(current) = current {
+            let is_active = matches!(entry.status, QueueStatus::Active(_));
+            if let Some(current) = &current {
                 let spec = Arc::make_mut(&mut spec);
                 spec.is_paused = current.is_paused;
                 spec.group = current.group;
@@ -222,7 +230,7 @@ impl ClusterQueues {
                 revision => revision?,
             };
             if let Some(revision) = revision {
-                return Ok(KnownQueue { revision, spec });
+                return Ok((KnownQueue { revision, spec }, current.filter(|_| is_active)));
             }
         }
     }
@@ -321,7 +329,7 @@ impl ClusterQueues {
         }
     }
 
-    /// Pauses or resumes a queue.
+    /// Pauses or resumes a queue. Returns its new revision, unless it was in that state before.
     ///
     /// # Errors
     /// Those of [`find`](Self::find), and [`Error::OutcomeUnknown`].
@@ -331,7 +339,7 @@ impl ClusterQueues {
         is_paused: bool,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<QueueRevision>, Error> {
         loop {
             let finding = self.find(name, QueueAccess::Manage, caller, deadline);
             let known = finding.await?;
@@ -340,12 +348,8 @@ impl ClusterQueues {
             if !is_paused && spec.group == QueueGroup::HandedOver {
                 spec.group = QueueGroup::TakenOver;
             }
-            if self
-                .replace_spec(name, &known, spec.into())
-                .await?
-                .is_some()
-            {
-                return Ok(());
+            if let Some(changed) = self.replace_spec(name, &known, spec.into()).await? {
+                return Ok((known.spec.is_paused != is_paused).then_some(changed.revision));
             }
         }
     }

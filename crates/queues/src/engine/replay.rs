@@ -18,8 +18,8 @@ use super::view::QueueView;
 use crate::log::encode;
 use crate::state::{Bookkeeping, Id, OffsetSet, Replay, Source, SourceKind};
 use crate::{
-    Error, MessageState, ReplayId, ReplayPreview, ReplaySelection, ReplayState, ReplayStatus,
-    ReplayedPartition,
+    Error, MessageState, PreviewBound, ReplayId, ReplayPreview, ReplaySelection, ReplayState,
+    ReplayStatus, ReplayedPartition,
 };
 
 /// How many replays a queue remembers.
@@ -71,6 +71,22 @@ impl ReplayPlan {
         {
             planned.left_out.insert(job.offset);
         }
+    }
+
+    /// Leaves out all offsets that a preview has not covered.
+    pub(crate) fn narrow_to(&mut self, bound: &PreviewBound) {
+        for planned in self.sources.values_mut() {
+            let offsets = planned.range.offsets.start..planned.end;
+            let missing = bound.missing_in(planned.range.source, offsets);
+            planned.left_out.add_all(&missing);
+            planned.left_out.compress();
+        }
+    }
+
+    /// Returns whether a record that it leaves out could be part of the same replay, if that started later.
+    pub(crate) fn may_include_later(&self, record: &Record) -> bool {
+        let end_of_time = Timestamp::from_millis(i64::MAX);
+        self.replay.selection.allows_delay(record, end_of_time)
     }
 
     fn leave_out_cancelled(&mut self, queue: QueueView<'_>) {

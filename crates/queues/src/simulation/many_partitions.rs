@@ -59,7 +59,9 @@ fn jobs_are_found_and_previewed_and_redriven_with_few_fetches() {
         let queue = world.queue().await;
         let id = "all".parse().unwrap();
         let all = ReplaySelection::default();
-        let status = queue.preview_replay(&id, &all, None, far_deadline()).await;
+        let status = queue
+            .preview_replay(&id, &all, None, None, far_deadline())
+            .await;
         assert_eq!(status.unwrap().preview.unwrap().matching, 300);
         assert_few_fetches(&world);
     });

@@ -18,6 +18,7 @@ mod lookups;
 mod many_partitions;
 mod model;
 mod moving;
+mod previews;
 mod random;
 mod reading;
 mod removed_topics;

@@ -109,7 +109,7 @@ fn its_replays_show_no_key_and_no_partitions() {
         let queue = world.queue().await;
         let id = queue.default_replay_id(&selection);
         queue
-            .start_replay(&id, &selection, far_deadline())
+            .start_replay(&id, &selection, None, far_deadline())
             .await
             .unwrap();
         remove_topic(&world).await;
@@ -117,7 +117,7 @@ fn its_replays_show_no_key_and_no_partitions() {
         // A right guess at the key looks like a wrong one.
         assert_ne!(queue.default_replay_id(&selection), id);
         let guessed = queue
-            .preview_replay(&id, &selection, None, far_deadline())
+            .preview_replay(&id, &selection, None, None, far_deadline())
             .await;
         assert_eq!(guessed.err(), Some(Error::ReplayDiffers(id.clone())));
         let listed = queue.replays().remove(0);

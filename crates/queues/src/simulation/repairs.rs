@@ -309,12 +309,14 @@ impl Run {
         self.replays += 1;
         let id = self.replays.to_string().parse().unwrap();
         let previewed = queue
-            .preview_replay(&id, &selection, None, far_deadline())
+            .preview_replay(&id, &selection, None, None, far_deadline())
             .await;
         let counted = previewed.unwrap().preview.unwrap();
         assert_eq!(counted.matching, expected.len() as u64, "{selection:?}");
         assert_eq!(counted.matching + counted.left_out, in_topic.len() as u64);
-        let started = queue.start_replay(&id, &selection, far_deadline()).await;
+        let started = queue
+            .start_replay(&id, &selection, None, far_deadline())
+            .await;
         let range = selection.selector.range.as_ref();
         let is_cut_off =
             range.is_some_and(|range| !self.jobs[self.index_of(&range.first)].is_in_topic);

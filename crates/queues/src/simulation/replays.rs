@@ -17,7 +17,7 @@ async fn start_replay(world: &World, name: &str, selection: &ReplaySelection) ->
         match world
             .queue()
             .await
-            .start_replay(&id(name), selection, far_deadline())
+            .start_replay(&id(name), selection, None, far_deadline())
             .await
         {
             Ok(status) => return status,
@@ -198,7 +198,7 @@ fn a_replay_doubles_no_unfinished_message_and_no_reminder_unasked() {
         };
         let queue = world.queue().await;
         let preview = queue
-            .preview_replay(&id("all"), &selection, None, far_deadline())
+            .preview_replay(&id("all"), &selection, None, None, far_deadline())
             .await;
         assert_eq!(preview.unwrap().preview.unwrap().matching, 3);
         start_replay(&world, "all", &selection).await;
@@ -226,7 +226,7 @@ fn a_long_replay_takes_turns_with_new_messages_and_can_be_stopped() {
 
         let queue = world.queue().await;
         let refused = queue
-            .start_replay(&id("second"), &all, far_deadline())
+            .start_replay(&id("second"), &all, None, far_deadline())
             .await;
         assert_eq!(refused.err(), Some(Error::ReplayRunning(id("first"))));
         let stopped = queue.stop_replay(&id("first")).await.unwrap();

@@ -70,8 +70,16 @@ impl OffsetSet {
     }
 
     /// Stores consecutive offsets as runs.
-    pub(super) fn compress(&mut self) {
+    pub(crate) fn compress(&mut self) {
         self.0.optimize();
+    }
+
+    /// Adds all offsets between its first and its last.
+    pub(crate) fn fill_gaps(&mut self) {
+        if let Some((first, last)) = self.0.min().zip(self.0.max()) {
+            self.0.insert_range(first..=last);
+            self.compress();
+        }
     }
 
     pub(crate) fn insert(&mut self, offset: i64) {

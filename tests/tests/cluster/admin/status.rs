@@ -89,7 +89,7 @@ async fn without_a_leader_the_exit_status_is_1() {
     let (code, printed) = run_status(&cluster.node(0).admin_url(), &[]).await;
     assert_eq!(code, Some(1), "{printed}");
     assert!(printed.contains("without a leader"), "{printed}");
-    assert!(printed.contains("may be gone"), "{printed}");
+    assert!(printed.contains("not responding"), "{printed}");
     // `/readyz` and the metrics report the same.
     let node = cluster.node(0);
     let ready = node.client().call(Method::GET, "/readyz", ()).await;

@@ -181,6 +181,7 @@ struct ResetOffsets {
     group: GroupId,
     targets: Offsets,
     from: Offsets,
+    min_from: Offsets,
     may_create: bool,
 }
 
@@ -194,17 +195,21 @@ impl Input for ResetOffsets {
         let targets = plain(body.offsets);
         let from = body.from.map(plain);
         let from = from.unwrap_or_default();
+        let min_from = body.min_from.map(plain).unwrap_or_default();
         if targets.is_empty() {
             return Err(invalid_field("offsets", "must name at least one partition"));
         }
-        if let Some((at, _)) = from.iter().find(|(at, _)| !targets.contains(at)) {
-            let message = format!("must name only partitions of offsets, not {at}");
-            return Err(invalid_field("from", message));
+        for (field, offsets) in [("from", &from), ("min_from", &min_from)] {
+            if let Some((at, _)) = offsets.iter().find(|(at, _)| !targets.contains(at)) {
+                let message = format!("must name only partitions of offsets, not {at}");
+                return Err(invalid_field(field, message));
+            }
         }
         Ok(Self {
             group,
             targets,
             from,
+            min_from,
             may_create: body.create == Some(true),
         })
     }
@@ -233,7 +238,7 @@ async fn reset(request: &RequestContext, input: ResetOffsets) -> Result<Reply, P
         request,
         scope: &scope,
     };
-    let resetting = resetter.run(&input.targets, &input.from, &audit);
+    let resetting = resetter.run(&input.targets, &input.from, &input.min_from, &audit);
     let (results, error) = resetting.await?;
     let partitions = Vec::from_iter(resets(&results, &input.targets));
     Reply::json(&ResetOffsetsResponse {

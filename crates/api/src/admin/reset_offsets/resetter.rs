@@ -148,7 +148,8 @@ impl OffsetResetter<'_> {
         })
     }
 
-    /// Resets the group's offsets to `targets`; in the partitions of `expected`, only from there. Returns the
+    /// Resets the group's offsets to `targets`; in the partitions of `expected`, only from there, and in
+    /// those of `lowest`, not from an earlier offset. Returns the
     /// results, and the error that has stopped the other partitions. `audit` gets the results so far,
     /// because the future can be dropped.
     ///
@@ -159,6 +160,7 @@ impl OffsetResetter<'_> {
         &self,
         targets: &Offsets,
         expected: &Offsets,
+        lowest: &Offsets,
         audit: &dyn Fn(&ResetResults),
     ) -> Result<(ResetResults, Option<Problem>), Problem> {
         let pending = targets.partitions();
@@ -168,6 +170,7 @@ impl OffsetResetter<'_> {
             resetter: self,
             targets,
             expected,
+            lowest,
             audit,
             logs,
             results: PartitionMap::new(),
@@ -219,6 +222,7 @@ struct RunningReset<'a> {
     resetter: &'a OffsetResetter<'a>,
     targets: &'a Offsets,
     expected: &'a Offsets,
+    lowest: &'a Offsets,
     audit: &'a dyn Fn(&ResetResults),
     logs: PartitionMap<LogBounds>,
     results: ResetResults,
@@ -287,7 +291,8 @@ impl RunningReset<'_> {
             let committed = commits.get(&at).map(|it| it.0);
             let now = position(committed, log);
             let expected = self.expected.get(&at);
-            let is_outdated = expected.is_some_and(|it| *it != now);
+            let is_outdated = expected.is_some_and(|it| *it != now)
+                || self.lowest.get(&at).is_some_and(|lowest| now < *lowest);
             let result = match self.results.get(&at) {
                 // An earlier attempt may be why the group is somewhere else.
                 Some(&(from, ResetResult::Unknown)) => {

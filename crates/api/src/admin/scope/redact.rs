@@ -279,6 +279,8 @@ impl Redact for GroupDescription {
             group_id: _,
             members,
             partitions,
+            other_offsets: _,
+            exists: _,
             partial: _,
         } = self;
         members.redact();

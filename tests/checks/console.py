@@ -25,6 +25,15 @@ addEventListener('securitypolicyviolation', event => faults.push(`the policy ref
 SIZES = {"laptop": (1360, 860), "phone": (390, 844)}
 
 
+def admin(harness, method, path, body=None):
+    """Sends a request of somebody else who is on call, which must succeed. Returns its body."""
+    headers = {"Authorization": f"Bearer {KEYS['on-call']}"}
+    status, response = live.request(method, f"{harness.nodes[0].admin_url}/api/{path}", body, headers)
+    if status >= 300:
+        raise Failure(f"{method} {path}: {status} {response}")
+    return response
+
+
 class Clients:
     """The programs that use the cluster. Each runs in a thread, and uses the first node that responds."""
 

@@ -162,10 +162,9 @@ class Incidents:
         # Skipping the record ends the alert.
         page.open("groups/importer?topic=claims&partition=0", FAILURE, "Fails")
         page.use(".row button", "Skip")
-        page.sees("1 record skipped, 0 repeated.", within="dialog")
         page.confirm("Skip the record at offset 17?")
         page.sees("Committed offset\n18", without=FAILURE)
-        page.close("The offsets are reset")
+        page.close("The record at offset 17 is skipped.")
 
     def terminal_shows(self, line, *texts, status=0):
         url, key = self.harness.nodes[1].admin_url, self.keys["viewer"]

@@ -78,15 +78,15 @@ class Harness:
             raise Failure(f"the harness has failed at {request}")
         return json.loads(line)
 
-    def start_cluster(self, topics, kafka_properties=None, **env):
+    def start_cluster(self, topics, kafka_properties=None, brokers=None, **env):
         """Starts Kafka and three nodes, and returns when they are ready. `topics` has the numbers of partitions."""
         say("starting Kafka and three nodes")
-        self.start_kafka(topics, kafka_properties)
+        self.start_kafka(topics, kafka_properties, brokers)
         started = self.call("start_cluster", env={"SLUICE_LOG": "info", **env})
         self.nodes += [Node(self, number, description) for number, description in enumerate(started)]
 
-    def start_kafka(self, topics, properties=None):
-        self.bootstrap = self.call("start_kafka", topics=topics, properties=properties or {})
+    def start_kafka(self, topics, properties=None, brokers=None):
+        self.bootstrap = self.call("start_kafka", topics=topics, properties=properties or {}, brokers=brokers)
 
     def start_single_node(self, name, **env):
         """Starts a node without peers, after Kafka. Returns its `Process`, with its `url`, when it is ready."""

@@ -4,7 +4,7 @@ job, sort out dead letters, replay, cancel an import, and hand the group back.""
 import time
 
 import live
-from console import KEYS, MARKUP
+from console import KEYS, MARKUP, admin
 from live import Failure, say
 
 TOPICS = {"bills": 1}
@@ -15,8 +15,9 @@ WEEK_MS = 7 * 86_400_000
 
 
 class Worker:
-    def __init__(self, clients, name):
+    def __init__(self, clients, name, queue="bills"):
         self.clients = clients
+        self.queue = queue
         self.name = name
 
     def receive(self, count):
@@ -25,7 +26,7 @@ class Worker:
 
         def has_all():
             body = {"worker": self.name, "max_records": count - len(messages), "timeout_ms": 5000}
-            response = self.clients.ask("queues/bills/receive", body | {"visibility_ms": 3_000_000})
+            response = self.clients.ask(f"queues/{self.queue}/receive", body | {"visibility_ms": 3_000_000})
             messages.extend((response or {}).get("messages", []))
             return len(messages) == count
 
@@ -40,7 +41,7 @@ class Worker:
 
     def finish(self, action, messages, **fields):
         body = {"receipts": [it["receipt"] for it in messages], **fields}
-        live.wait(f"{action} succeeds", lambda: self.clients.ask(f"queues/bills/{action}", body), 60)
+        live.wait(f"{action} succeeds", lambda: self.clients.ask(f"queues/{self.queue}/{action}", body), 60)
 
 
 def check(harness, clients, page):
@@ -70,6 +71,7 @@ def check(harness, clients, page):
     settings = {"topics": ["bills"], "tenant_header": "tenant", "backoff_ms": 3_000_000}
     live.call("PUT", f"{url}/queues/bills", settings, headers)
     move_to_another_node(page)
+    wait_for_measurement(harness)
     cancel_failing_import(page, worker, produce)
     hand_over(page, worker, produce)
 
@@ -103,12 +105,14 @@ def find_order(page, worker, produce):
     page.look("message")
     page.use("button", "Discard")
     page.confirm("Discard: bills / 0 /")
+    page.close("The dead letter is discarded.")
     page.sees("Discarded", within=".notice")
     page.use("h1 a", "bills")
     page.sees("Dead letters\n0\n")
     page.use(".figures a[href*=delayed]")
     page.use("td button", "Run now")
     page.confirm("Run now: bills / 0 /")
+    page.close("The message is due now.")
     page.sees("Delayed\n1\n")
     page.use("button", "Cancel these messages")
     page.sees("State: Delayed", "1 message will be cancelled.", within="dialog")
@@ -126,6 +130,7 @@ def free_hung_job(page, hung, worker):
     page.sees("hung", within="table", without="4711")
     page.use("td button", "Take back")
     page.confirm("Take back: bills / 0 / 9?")
+    page.close("The message is taken back.")
     worker.finish("ack", worker.expect("hung"))
 
 
@@ -142,9 +147,11 @@ def sort_dead_letters(page, worker, produce):
     page.use(".preview td button", "Discard")
     page.confirm(f"Discard {DECLINED} dead letters of bills?")
     page.sees("Dead letters\n2\n", without="The card was declined")
+    page.close(f"{DECLINED} dead letters discarded.")
     page.use("button", "Redrive all")
     page.confirm("Redrive 2 dead letters of bills?")
     page.sees("There are no dead letters.")
+    page.close("2 dead letters redriven.")
     worker.finish("ack", worker.expect("odd-1", "odd-2"))
 
 
@@ -157,6 +164,7 @@ def replay(page, worker, began):
     page.sees(f"{COMMITTED} messages written in this period will be delivered again.", "written, not processed")
     page.look("replay")
     page.confirm("Replay records to bills?")
+    page.close("has started")
     page.sees("Replaying:")
     page.use("button", "Resume")
     page.confirm("Resume bills?")
@@ -176,6 +184,13 @@ def move_to_another_node(page):
     page.look("move-queue")
     page.confirm("Move bills to another node?")
     page.sees(f"Owner\n{target}", "Queue moved", "Finished\n0 /s")
+
+
+def wait_for_measurement(harness):
+    """Failures count only from the first measurement of a new owner on."""
+    now = time.time() * 1000
+    rates = lambda: admin(harness, "GET", "backlog?name=bills")["rates"]
+    live.wait("the queue is measured", lambda: any(it["at"] > now for it in rates()), 60)
 
 
 def cancel_failing_import(page, worker, produce):

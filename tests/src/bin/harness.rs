@@ -30,6 +30,8 @@ enum Request {
         properties: BTreeMap<String, String>,
         /// The plaintext port, which the harness must be told if `properties` sets the listeners.
         port: Option<u16>,
+        /// By default one.
+        brokers: Option<usize>,
     },
     /// Starts a Kafka with ACLs that accepts `SCRAM-SHA-512` and tokens. `users` has the passwords. Each
     /// user gets a topic and a group of its name, and `admin` may do everything.
@@ -111,8 +113,12 @@ impl Harness {
                 topics,
                 properties,
                 port,
+                brokers,
             } => {
                 let mut builder = TestKafka::builder();
+                if let Some(brokers) = brokers {
+                    builder = builder.brokers(brokers);
+                }
                 if let Some(port) = port {
                     builder = builder.port(port);
                 }

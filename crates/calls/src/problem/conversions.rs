@@ -479,7 +479,7 @@ impl From<sluice_queues::Error> for Problem {
             Error::HandedOver(queue) => Self::new(
                 Code::ConsumerGroupExists,
                 format!(
-                    "The queue {queue} was handed over to consumers: stop its workers. To undo that, PUT it with \"start\": {{\"group\": \"{queue}\"}} and \"recover\": true."
+                    "The queue {queue} was handed over to consumers: stop its workers. To undo that, create it again with \"start\": {{\"group\": \"{queue}\"}} and \"recover\": true."
                 ),
             ),
             Error::ForeignConsumers(consumers) => Self::new(

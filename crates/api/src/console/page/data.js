@@ -5,7 +5,7 @@ import { useEffect, useState } from './preact.js';
 
 /**
  * @typedef {{method?: string, body?: any, signal?: AbortSignal, accept?: string}} ApiRequest
- * @typedef {Error & {status?: number, isProblem?: boolean, fields?: {field: string, message: string}[]}} Failure
+ * @typedef {Error & {status?: number, isProblem?: boolean, code?: string, fields?: {field: string, message: string}[]}} Failure
  */
 
 /** In milliseconds. */
@@ -50,6 +50,7 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   const error = failure(problem.detail ?? `The request failed with status ${response.status}.`, response.status, Boolean(problem.code));
+  error.code = problem.code;
   error.fields = problem.errors;
   if (error.status === 401 && user.me) document.dispatchEvent(new CustomEvent('refused', { detail: error.message }));
   throw error;
@@ -101,8 +102,8 @@ export function curl(path, { method = 'GET', body } = {}) {
 
 /**
  * Gets a path again and again while the page is visible. Returns `{path, data, error, at, isStale}`. If the
- * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing. With `read`, that function
- * gets the data, and those of another path are never returned.
+ * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing. The data of another path
+ * are never returned. With `read`, that function gets the data.
  * @param {string | null} path
  * @param {number} [interval]
  * @param {((path: string) => Promise<any>) | null} [read]
@@ -114,20 +115,22 @@ export function useData(path, interval = 2000, read = null) {
       isBusy,
       isWanted,
       isOver = !path;
+    const markStale = more => isOver || setState(old => ({ ...(old.path === path && old), path, ...more, isStale: true }));
     const load = async () => {
       clearTimeout(timer);
       isWanted = isBusy;
       if (isOver || isBusy || document.hidden) return;
       isBusy = true;
       let pause = isTeam() ? Math.max(interval, TEAM_INTERVAL) : interval;
-      const late = setTimeout(() => isOver || setState(old => ({ ...old, isStale: true })), 3000);
+      const late = setTimeout(markStale, 3000);
       try {
         const data = await (read ?? get)(path);
         if (!isOver) setState({ path, data, at: Date.now() });
       } catch (error) {
         if (error.status === 403) pause = FORBIDDEN_INTERVAL;
         const isRefusal = error.status >= 400 && error.status < 500 && error.status !== 429;
-        if (!isOver) setState(old => (isRefusal ? { path, error } : { ...(read && old.path !== path ? {} : old), path, error, isStale: true }));
+        if (!isRefusal) markStale({ error });
+        else if (!isOver) setState({ path, error });
       }
       clearTimeout(late);
       isBusy = false;
@@ -142,7 +145,7 @@ export function useData(path, interval = 2000, read = null) {
       document.removeEventListener('changed', load);
     };
   }, [path]);
-  return read && state.path !== path ? { path } : { ...state, path };
+  return state.path === path ? state : { path };
 }
 
 /** Whether the tab is visible. A hidden one must close its streams, because all tabs share six connections to a node. */

@@ -33,21 +33,26 @@ async function countReasons(path, filter) {
   return { reasons, other, lastAt, total: reasons.reduce((sum, it) => sum + it.count, other) };
 }
 
-function checkComplete({ complete }) {
-  if (!complete) throw new Error('Dead letters may be left, because some keys cannot be decoded.');
+/** Describes the response to a redrive or a discard of `expected` dead letters. Unless it is complete, that is an error. */
+function outcome({ redriven, discarded, complete }, expected) {
+  const taken = redriven ?? discarded;
+  const result = `${count(taken, 'dead letter')} ${redriven == null ? 'discarded' : 'redriven'}.`;
+  if (!complete) throw new Error(`${result} More may be left, because some keys cannot be decoded.`);
+  return taken < expected ? `${result} The other ${number(expected - taken)} had already been redriven, discarded or deleted.` : result;
 }
 
 /** The buttons for the `total` dead letters that match a filter. Those after `lastAt` were not counted, and stay. */
 function BulkActions({ name, filter, total, lastAt, suffix = '' }) {
   const body = () => ({ ...filter, all: true, dead_before: lastAt + 1 });
+  const done = response => outcome(response, total);
   const letters = count(total, 'dead letter');
   const conditions = html`<${Conditions} selector=${filter} />`;
   return html`
-    <${Action} run=${sendPages} done=${checkComplete} label="Redrive${suffix}" question="Redrive ${letters} of ${name}?" path="api/queues/${name}/redrive" body=${body}>
+    <${Action} run=${sendPages} done=${done} label="Redrive${suffix}" question="Redrive ${letters} of ${name}?" path="api/queues/${name}/redrive" body=${body}>
       ${conditions}
       <p>They will be delivered to this queue's workers again. Other readers of its topics are not affected.</p>
     <//>
-    <${Action} run=${sendPages} done=${checkComplete} danger label="Discard${suffix}" question="Discard ${letters} of ${name}?" path="api/queues/${name}/discard" body=${body}>
+    <${Action} run=${sendPages} done=${done} danger label="Discard${suffix}" question="Discard ${letters} of ${name}?" path="api/queues/${name}/discard" body=${body}>
       ${conditions}
       <p>They can no longer be redriven. Their records stay in the dead-letter topic.</p>
     <//>`;
@@ -56,8 +61,8 @@ function BulkActions({ name, filter, total, lastAt, suffix = '' }) {
 function Reasons({ queue, filter, chosen }) {
   const name = queue.queue;
   const path = `api/queues/${name}/dead-letters/reasons`;
-  const { data, error } = useData(withQuery(path, filter), SEARCH_INTERVAL, () => countReasons(path, filter));
-  const { reasons = [], other = 0, total = 0, lastAt } = data ?? {};
+  const counts = useData(withQuery(path, filter), SEARCH_INTERVAL, () => countReasons(path, filter));
+  const { reasons = [], other = 0, total = 0, lastAt } = counts.data ?? {};
   const isFiltered = !isEmpty(filter);
   const all = html`
     <div class="actions"><${BulkActions} name=${name} filter=${filter} total=${total} lastAt=${lastAt} suffix=${isFiltered ? ' these' : ' all'} /></div>`;
@@ -68,7 +73,7 @@ function Reasons({ queue, filter, chosen }) {
   return html`
     <${Card} title="By kind of error" aside=${total > 0 && all}>
       <div class="preview">
-        <${Table} rows=${reasons} rowKey=${row => row.kind} empty=${error?.message ?? (data ? none : 'Counting…')} columns=${[
+        <${Table} source=${counts} rows=${reasons} rowKey=${row => row.kind} empty=${none} columns=${[
           ['Error', choose, 'prose'],
           ['Dead letters', it => number(it.count), 'n'],
           ['First', it => ago(it.first_at), 'n wide'],
@@ -108,11 +113,11 @@ export function DeadLetters({ queue, query }) {
     <${Filters} queue=${queue} query=${query} />
     <${Reasons} queue=${queue} filter=${filter} chosen=${kind} />
     ${
-      (letters.length > 0 || search.data?.next || kind || after) &&
+      (letters.length > 0 || search.data?.next || search.error || kind || after) &&
       html`
         <${Card} title=${kind ?? 'Newest first'} aside=${allReasons}>
-          <${Table} rows=${letters} rowKey=${it => `${it.partition}/${it.offset}`}
-            empty=${search.error?.message ?? (search.data ? 'No dead letter was found.' : 'Searching…')}
+          <${Table} source=${search} rows=${letters} rowKey=${it => `${it.partition}/${it.offset}`}
+            empty="No dead letter was found."
             columns=${[
               ['Message', letter => [messageLink(name, messageOf(letter)), html`<p class="faint">Failed ${ago(letter.dead_at)}</p>`]],
               ['Key', letter => keyOf(name, letter), 'cut'],

@@ -57,6 +57,9 @@ export function DialogButton({ label, danger, children }) {
  */
 export const Action = props => html`<${DialogButton} label=${props.label} danger=${props.danger}><${Dialog} ...${props} /><//>`;
 
+/** The ways in which an error names a field: `topics`, "recover": true, "start": {…} and start.offsets. */
+const FIELD = /(`[^`]+`|"\w+": (?:true|\{[^}]*\})|\bstart\.\w+)/;
+
 /**
  * Returns the label of the input for a field of the API, such as `topics[1]` or `start.group`.
  * @param {HTMLFormElement} form
@@ -69,7 +72,8 @@ function labelOf(form, field) {
   const names = [field, ...parts.reverse()].map(name => inputs[name] ?? name);
   const input = names.map(name => form.querySelector(`label [name="${CSS.escape(name)}"]`)).find(Boolean);
   // A remark in brackets is not part of the name.
-  return input?.closest('label')?.firstChild?.textContent?.replace(/ \(.*/, '');
+  const text = [...(input?.closest('label')?.childNodes ?? [])].find(node => node instanceof Text);
+  return text?.data.replace(/ \(.*/, '');
 }
 
 /**
@@ -79,15 +83,18 @@ function labelOf(form, field) {
 export function FormError({ error }) {
   const element = useRef();
   const [form, setForm] = useState(null);
-  useLayoutEffect(() => setForm(element.current.closest('form')), []);
+  useLayoutEffect(() => {
+    setForm(element.current.closest('form'));
+    element.current.scrollIntoView({ block: 'nearest' });
+  }, []);
   const sentences = error.fields?.map(({ field, message }) => `\`${field || 'body'}\` ${message}.`) ?? [error.message];
   /** @type {(part: string, index: number) => Markup} */
   const withLabel = (part, index) => {
     if (index % 2 === 0) return part;
-    const label = form && labelOf(form, part);
-    return label ? html`<em>${label}</em>` : html`<code>${part}</code>`;
+    const label = form && labelOf(form, part.match(/[\w.[\]-]+/)?.[0] ?? '');
+    return label ? html`<em>${label}</em>` : html`<code>${part.replaceAll('`', '')}</code>`;
   };
-  const parts = sentences.join(' ').split(/`([^`]+)`/);
+  const parts = sentences.join(' ').split(FIELD);
   return html`<p class="error" role="alert" ref=${element}>${parts.map(withLabel)}</p>`;
 }
 

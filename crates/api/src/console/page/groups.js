@@ -9,16 +9,17 @@ import { html } from './preact.js';
 import { nextRecordColumn, ResetOffsets } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
 
+const partitionName = it => [to('topics', it.topic), html`<span class="faint"> / </span>${it.partition}`];
 const measured = at => html`<span class="faint note">${at ? html`Measured ${ago(at)}` : 'Asking Kafka…'}</span>`;
 
 /** Each request asks all brokers, so it is repeated less often. */
 function NativeGroups({ search }) {
-  const { data, error } = useData(withQuery('api/groups', { search, native: true, limit: PAGE_SIZE }), 30000);
-  const { group_ids: ids = [], total = 0, error: refusal } = data?.native ?? {};
+  const list = useData(withQuery('api/groups', { search, native: true, limit: PAGE_SIZE }), 30000);
+  const { group_ids: ids = [], total = 0, error: refusal } = list.data?.native ?? {};
   const none = refusal ? `These groups cannot be listed: ${refusal}.` : 'There are no other groups that you have access to.';
   return html`
     <${Card} title="Other groups in Kafka" aside=${html`<span class="faint">Native clients, or no session in the last 6 hours</span>`}>
-      <${Table} rows=${ids} empty=${error?.message ?? (data ? none : 'Asking Kafka…')} columns=${[['Group', id => to('groups', id), 'name']]} />
+      <${Table} source=${list} rows=${ids} empty=${none} columns=${[['Group', id => to('groups', id), 'name']]} />
       ${total > ids.length && html`<div class="pager">Showing the first ${ids.length} of ${number(total)}. Search to find the others.</div>`}
     <//>`;
 }
@@ -28,9 +29,9 @@ export function GroupTable({ groups, alerts, empty }) {
   const state = it => alertBadge(alerts, 'group_id', it.group_id, it.lag_records != null && (it.sessions ? badge('good', 'Healthy') : badge('plain', 'Idle')));
   return html`<${Table} rows=${groups} rowKey=${it => it.group_id} empty=${empty} columns=${[
     ['Group', it => to('groups', it.group_id), 'name'],
-    ['State', state, 'wide'],
+    ['State', state],
     ['Topics', it => topicLinks(it.topics), 'wide cut'],
-    ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n'],
+    ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n wide'],
     ['Lag', it => number(it.lag_records), 'n'],
     ['Behind', behind, 'n wide'],
   ]} />`;
@@ -51,18 +52,30 @@ export function Groups({ query }) {
   <//>`;
 }
 
-function DeleteGroup({ name }) {
+function DeleteGroup({ name, topics }) {
+  const loss = topics.length > 0 ? `Its offsets in ${topics.join(', ')} will be lost.` : 'It has no offsets.';
   return html`
     <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path="api/groups/${encodeURIComponent(name)}"
       done=${() => void location.assign(link('groups'))}>
-      <p>Its offsets will be lost. If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
+      <p>${loss} If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
     <//>`;
 }
+
+/** The offsets in partitions that the group no longer reads. */
+const OtherOffsets = ({ offsets }) => html`
+  <${Card} title="Other offsets" aside=${html`<span class="faint">The group no longer reads these partitions</span>`}>
+    <div class="preview">
+      <${Table} rows=${offsets} columns=${[['Partition', partitionName, 'name'], ['Committed', it => number(it.committed), 'n']]} />
+    </div>
+  <//>`;
 
 export function Group({ name, query }) {
   const group = useData(`api/groups/${encodeURIComponent(name)}`, 5000);
   const sessions = useData(withQuery('api/consumers', { group_id: name, sort: 'lag_records', limit: 10 }));
-  const { members, partitions = [] } = group.data ?? {};
+  const { members, partitions = [], other_offsets = {}, exists } = group.data ?? {};
+  const others = Object.entries(other_offsets).flatMap(([topic, offsets]) =>
+    Object.entries(offsets).map(([partition, committed]) => ({ topic, partition, committed })),
+  );
   const member = it => (it.consumer_id ? to('sessions', it.consumer_id) : it.client_id);
   const holder = ({ topic, partition }) => members?.filter(it => Object.hasOwn(it.assignment, topic) && it.assignment[topic].includes(partition)).map(member);
   const isKnown = partitions.length > 0 && !group.isStale && !partitions.some(it => it.error);
@@ -71,10 +84,14 @@ export function Group({ name, query }) {
   const topics = [...new Set(partitions.map(it => it.topic))];
   const reset = topics.length > 0 && html`<${ResetOffsets} group=${name} topics=${topics} />`;
   const queues = useData('api/queues', 10000).data?.queues;
-  const canTakeOver = topics.length > 0 && queues?.every(listed => listed.queue !== name);
-  const takeOver = canTakeOver && html`<${CreateQueue} queues=${queues} group=${name} topics=${topics} />`;
-  const isEmpty = members?.length === 0 && sessions.data?.total === 0;
-  const remove = isEmpty && canTakeOver && html`<${DeleteGroup} name=${name} />`;
+  const isNoQueue = queues?.every(listed => listed.queue !== name);
+  const takeOver = topics.length > 0 && isNoQueue && html`<${CreateQueue} group=${name} topics=${topics} />`;
+  const isEmpty = members?.length === 0 && sessions.data?.total === 0 && !group.data.partial;
+  const committed = [...partitions, ...others].filter(it => it.committed != null);
+  const remove = isEmpty && isNoQueue && html`<${DeleteGroup} name=${name} topics=${[...new Set(committed.map(it => it.topic))]} />`;
+  if (exists === false) {
+    return html`<${Page} title=${name} parent="groups" sources=${[group]}><${Notice} tone="plain" title="There is no such group." /><//>`;
+  }
   return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${[takeOver, reset, remove]}>
     <${Alerts} source=${alerts} />
     ${group.data?.partial && html`<${Notice} tone="warn" title="Part of this group is hidden.">It has members or offsets that you may not see.<//>`}
@@ -105,7 +122,7 @@ export function Group({ name, query }) {
     }
     <${Card} title="Offsets">
       <${Table} rows=${pageOf(partitions, query)} empty=${group.data?.partial ? 'You see none of its offsets.' : 'The group has no offsets.'} columns=${[
-        ['Partition', it => [to('topics', it.topic), html`<span class="faint"> / </span>${it.partition}`], 'name'],
+        ['Partition', partitionName, 'name'],
         ['Member', holder, 'wide cut'],
         ['Committed', it => number(it.committed), 'n'],
         ['End', it => number(it.end), 'n wide'],
@@ -115,5 +132,6 @@ export function Group({ name, query }) {
       ]} />
       <${Pager} total=${partitions.length} query=${query} />
     <//>
+    ${others.length > 0 && html`<${OtherOffsets} offsets=${others} />`}
   <//>`;
 }

@@ -33,16 +33,35 @@ export const keyOf = (queue, { key, key_base64 }) =>
   key_base64 ? html`<a href=${link('queues', queue, { tab: 'messages', key_base64 })}>${key_base64} (base64)</a>` : text(key);
 
 const ACTIONS = {
-  run: { label: 'Run now', path: 'messages/run', effect: 'It becomes due immediately.' },
+  run: { label: 'Run now', path: 'messages/run', effect: 'It becomes due immediately.', result: 'The message is due now.' },
   take_back: {
     label: 'Take back',
     path: 'messages/take-back',
     effect: 'It is delivered again immediately. Its worker can no longer acknowledge it, but may still be running.',
+    result: 'The message is taken back.',
   },
-  reject: { label: 'Reject', path: 'messages/reject', effect: 'It becomes a dead letter, which you can redrive later.', danger: true },
-  cancel: { label: 'Cancel message', path: 'cancel', effect: 'It will not be delivered, and does not become a dead letter.', danger: true },
-  redrive: { label: 'Redrive', path: 'redrive', effect: 'It will be delivered to the workers again.' },
-  discard: { label: 'Discard', path: 'discard', effect: 'It can no longer be redriven. Its record stays in the dead-letter topic.', danger: true },
+  reject: {
+    label: 'Reject',
+    path: 'messages/reject',
+    effect: 'It becomes a dead letter, which you can redrive later.',
+    result: 'The message is a dead letter.',
+    danger: true,
+  },
+  cancel: {
+    label: 'Cancel message',
+    path: 'cancel',
+    effect: 'It will not be delivered, and does not become a dead letter.',
+    result: 'The message is cancelled.',
+    danger: true,
+  },
+  redrive: { label: 'Redrive', path: 'redrive', effect: 'It will be delivered to the workers again.', result: 'The message is redriven.' },
+  discard: {
+    label: 'Discard',
+    path: 'discard',
+    effect: 'It can no longer be redriven. Its record stays in the dead-letter topic.',
+    result: 'The dead letter is discarded.',
+    danger: true,
+  },
 };
 
 /** Throws if the message has changed its state, so that the action no longer fits. */
@@ -57,10 +76,14 @@ export function MessageActions({ name, message }) {
   const { topic, partition, offset, timestamp } = message;
   const body = ({ reason }) => ({ topic, partition, offset, timestamp: timestamp ?? undefined, reason: reason || undefined });
   return message.actions.map(action => {
-    const { label, path, effect, danger } = ACTIONS[action];
+    const { label, path, effect, result, danger } = ACTIONS[action];
+    const done = response => {
+      checkApplied(response);
+      return result;
+    };
     return html`
       <${Action} key=${action} label=${label} danger=${danger} question="${label}: ${position(message)}?" path="api/queues/${name}/${path}"
-        body=${body} done=${checkApplied}>
+        body=${body} done=${done}>
         <p>${effect}</p>
         ${action === 'reject' && html`<label>Reason<input name="reason" maxlength="500" autofocus /></label>`}
       <//>`;

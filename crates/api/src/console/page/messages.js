@@ -15,22 +15,24 @@ const cancelPreview = response => html`
   <p><strong>${!response.complete && 'At least '}${count(response.cancelled, 'message')} will be cancelled.</strong>${inFlight(response)}</p>`;
 
 /** Describes the response to a cancel. Unless it is complete, that is an error. */
-function cancelled(response) {
-  const result = `${count(response.cancelled, 'message')} cancelled.${inFlight(response)}`;
+function cancelled(response, preview) {
+  const missed = response.complete && response.cancelled < preview.cancelled;
+  const late = missed ? ` For ${number(preview.cancelled - response.cancelled)} of the ${number(preview.cancelled)} in the preview, it was too late.` : '';
+  const result = `${count(response.cancelled, 'message')} cancelled.${late}${inFlight(response)}`;
   if (response.complete) return result;
   throw new Error(`${result} More may be left, so try again in a moment.`);
 }
 
 function CancelSelected({ name, selector }) {
-  const [isReady, setReady] = useState(false);
+  const [preview, setPreview] = useState(null);
   const path = `api/queues/${name}/cancel`;
   const body = { ...selector, all: true };
   return html`
-    <${Dialog} danger label="Cancel these messages" question="Cancel these messages of ${name}?" path=${path} body=${() => body}
-      run=${sendPages} done=${cancelled} isIncomplete=${!isReady}>
+    <${Dialog} danger label="Cancel these messages" question="Cancel these messages of ${name}?" path=${path} body=${() => ({ ...body, bound: preview?.bound })}
+      run=${sendPages} done=${response => cancelled(response, preview)} isIncomplete=${!preview}>
       <${Conditions} selector=${selector} />
-      <p>Unfinished messages that match will not be delivered, and do not become dead letters.</p>
-      <${Preview} path=${path} body=${body} show=${cancelPreview} hasEffect=${response => response.cancelled > 0 || !response.complete} setReady=${setReady} />
+      <p>Unfinished messages that match will not be delivered, and do not become dead letters. Those that match only after this count stay.</p>
+      <${Preview} path=${path} body=${body} show=${cancelPreview} hasEffect=${response => response.cancelled > 0 || !response.complete} setPreview=${setPreview} />
     <//>`;
 }
 
@@ -62,8 +64,8 @@ export function Messages({ queue, query }) {
       ${canCancel && mayHaveUnfinished && html`<div class="actions">${cancel}</div>`}
     </div>
     <${Card}>
-      <${Table} rows=${search.data?.entries ?? []} rowKey=${message => `${position(message)} ${message.timestamp}`} columns=${columns.filter(Boolean)}
-        empty=${selected ? (search.error?.message ?? (search.data ? 'No message was found.' : 'Searching…')) : 'Enter a position as topic/partition/offset, such as orders/0/17.'} />
+      <${Table} source=${selected && search} rows=${search.data?.entries ?? []} rowKey=${message => `${position(message)} ${message.timestamp}`} columns=${columns.filter(Boolean)}
+        empty=${selected ? 'No message was found.' : 'Enter a position as topic/partition/offset, such as orders/0/17.'} />
       <${SearchPager} search=${search} query=${query} />
     <//>`;
 }

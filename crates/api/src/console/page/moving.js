@@ -2,11 +2,20 @@
 
 import { isTeam, link, sendOnce, useData } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
-import { count, duration, messageLink, useFields, words } from './parts.js';
+import { count, duration, position, useFields, words } from './parts.js';
 import { html, useState } from './preact.js';
+import { parsePosition } from './selector.js';
 
 /** The pause between two requests of a handover, in milliseconds. After 10 s without one, the queue continues. */
 const HANDOVER_PAUSE = 500;
+
+/** The codes of the errors that can ask for a recovery. */
+const RECOVERABLE = ['recovery_required', 'consumer_group_exists'];
+
+function byPartition(positions) {
+  const topics = [...Map.groupBy(positions, it => it.topic)];
+  return Object.fromEntries(topics.map(([topic, own]) => [topic, Object.fromEntries(own.map(it => [it.partition, Number(it.offset)]))]));
+}
 
 export function CreateQueue(props) {
   const label = props.group ? 'Take over with a queue' : 'Create a queue';
@@ -15,18 +24,36 @@ export function CreateQueue(props) {
 
 /**
  * Creates a queue. With `group`, it takes over that consumer group, which reads `topics`. The request would
- * replace the configuration of an existing queue, so the form refuses the names of `queues`.
+ * replace the configuration of an existing queue, so the form refuses the names that exist.
  */
-function QueueForm({ label, queues, group: takenOver, topics: itsTopics = [] }) {
-  const { values, field } = useFields({ name: takenOver, group: takenOver, topics: itsTopics.join(', '), start: takenOver ? 'group' : 'earliest' });
-  const { name = '', topics, order, start, group, time } = values;
-  const exists = queues.some(listed => listed.queue === name);
-  const starts = { earliest: start, latest: start, group: { group: group || name }, time: time && { timestamp: new Date(time).getTime() } };
-  const body = () => ({ topics: topics.split(/[\s,]+/).filter(Boolean), order, start: starts[start] });
+function QueueForm({ label, group: takenOver, topics: itsTopics = [] }) {
+  const queues = useData('api/queues').data?.queues;
+  const [mayRecover, setMayRecover] = useState(false);
+  const { values, field, checkbox } = useFields({ name: takenOver, group: takenOver, topics: itsTopics.join(', '), start: takenOver ? 'group' : 'earliest' });
+  const { name = '', topics, order, start, group, time, offsets: lines = '', recover } = values;
+  const hasOffsets = start === 'group' || start === 'time';
+  const positions = hasOffsets
+    ? lines
+        .split('\n')
+        .filter(line => line.trim())
+        .map(parsePosition)
+    : [];
+  const isMalformed = positions.includes(null);
+  const offsets = positions.length > 0 && !isMalformed ? byPartition(positions) : undefined;
+  const exists = queues?.some(listed => listed.queue === name);
+  const starts = { earliest: start, latest: start, group: { group: group || name, offsets }, time: time && { timestamp: new Date(time).getTime(), offsets } };
+  const body = () => ({ topics: topics.split(/[\s,]+/).filter(Boolean), order, start: starts[start], recover: recover || undefined });
+  // A recovery can take the log of another cluster, so it is offered only when the node has asked for it.
+  const run = (path, request) =>
+    sendOnce(path, request).catch(error => {
+      if (RECOVERABLE.includes(error.code)) setMayRecover(true);
+      throw error;
+    });
   const open = () => void location.assign(link('queues', name));
   return html`
     <${Dialog} label=${label} question="${label}?" method="PUT" path="api/queues/${encodeURIComponent(name)}"
-      inputs=${{ queue: 'name', timestamp: 'time' }} body=${body} done=${open} isIncomplete=${!name || !topics || !order || exists || !starts[start]}>
+      inputs=${{ queue: 'name', timestamp: 'time' }} body=${body} run=${run} done=${open}
+      isIncomplete=${!queues || !name || !topics || !order || exists || !starts[start] || isMalformed}>
       <div class="fields">
         <label>Name<input ...${field('name')} autofocus /></label>
         <label>Topics<input ...${field('topics')} placeholder="orders, refunds" /></label>
@@ -39,6 +66,8 @@ function QueueForm({ label, queues, group: takenOver, topics: itsTopics = [] }) 
         ${start === 'group' && html`<label>Group<input ...${field('group')} placeholder=${name} /></label>`}
         ${start === 'time' && html`<label>Local time<input ...${field('time')} type="datetime-local" step="1" /></label>`}
       </div>
+      ${hasOffsets && html`<label>Missing offsets (optional, one on each line)<textarea ...${field('offsets')} rows="2" placeholder="orders/0/17" /></label>`}
+      ${isMalformed && html`<p class="error">Enter each offset as topic/partition/offset.</p>`}
       <label>Order (cannot be changed later)<select ...${field('order')}>
         <option value="" disabled>Choose…</option>
         <option value="key">By key: one at a time for each key</option>
@@ -46,17 +75,18 @@ function QueueForm({ label, queues, group: takenOver, topics: itsTopics = [] }) 
       </select></label>
       ${start === 'group' && html`<p>Stop the group's consumers first. They process the records of each key in order: choose <em>By key</em> to keep that.</p>`}
       ${start === 'group' && group && group !== name && html`<p>Under another name, the queue works beside the group. It does not notice the group's consumers, and cannot hand back to them.</p>`}
+      ${mayRecover && html`<label class="inline"><input ...${checkbox('recover')} />Recover (undo a handover, or replace a delivery log that is lost or belongs to a cluster that is gone)</label>`}
       ${exists && html`<p class="error" role="alert">This queue already exists.</p>`}
     <//>`;
 }
 
-function HandoverProgress({ name, progress: { unfinished, unchecked, paused, waiting_for: slowest } }) {
+function HandoverProgress({ progress: { unfinished, unchecked, paused, waiting_for: slowest } }) {
   if (!slowest) return html`<p class="faint" role="status">Searching ${count(unchecked, 'record')} for delayed messages…</p>`;
   const due = slowest.due_in_ms == null ? '' : `, due in ${duration(slowest.due_in_ms)}`;
   return html`
     <div role="status">
       <p><strong>Waiting for ${count(unfinished, 'message')} to finish.</strong></p>
-      <p>The slowest is ${messageLink(name, slowest)} (${words(slowest.state).toLowerCase()}${due}).</p>
+      <p>The slowest is ${position(slowest)} (${words(slowest.state).toLowerCase()}${due}).</p>
       ${paused && html`<p class="error">The queue is paused. Resume it, so that workers can finish.</p>`}
     </div>`;
 }
@@ -65,16 +95,17 @@ export const HandOver = ({ name }) => html`<${DialogButton} danger label="Hand o
 
 function HandoverDialog({ name }) {
   const [progress, setProgress] = useState(null);
-  const run = async (path, { signal: closed, ...request }) => {
+  // A request that is cut off can still delete the queue, so the last one is always awaited.
+  const run = async (path, { signal: stopped, ...request }) => {
     try {
-      while (!closed.aborted) {
+      while (!stopped.aborted) {
         const response = await sendOnce(path, request);
         if (response.complete) return;
         if (response.dead_letters > 0) throw new Error(`Redrive or discard its ${count(response.dead_letters, 'dead letter')} first.`);
         setProgress(response);
         await new Promise(resolve => setTimeout(resolve, HANDOVER_PAUSE));
       }
-      throw new Error('The handover was stopped.');
+      throw new Error('The handover was stopped. The queue stays, and delivers all its messages again within 10 s.');
     } finally {
       setProgress(null);
     }
@@ -83,7 +114,7 @@ function HandoverDialog({ name }) {
     <${Dialog} danger label="Hand over" question="Hand ${name} over to Kafka consumers?" path="api/queues/${name}/hand-over"
       run=${run} done=${() => `The offsets are committed, and the queue is deleted. You can now start the consumers of the group ${name}.`}>
       <p>Keep the workers running. They finish the messages that a consumer would skip. Then the queue commits its offsets to the group ${name}, and is deleted.</p>
-      ${progress && html`<${HandoverProgress} name=${name} progress=${progress} />`}
+      ${progress && html`<${HandoverProgress} progress=${progress} />`}
     <//>`;
 }
 

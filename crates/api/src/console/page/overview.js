@@ -19,6 +19,14 @@ function Health({ source, nodes }) {
   <//>`;
 }
 
+/** Without a quorum, nobody can declare a node dead. But only a node that responds reports its access rules. */
+const isSilent = node => node.state !== 'dead' && node.access_rules == null;
+
+function nodeState(node) {
+  if (node.left) return badge('plain', 'Left');
+  return isSilent(node) ? badge('bad', 'Not responding') : badge(NODE_TONES[node.state], words(node.state));
+}
+
 function nodeAction({ name, state, sessions }, nodes) {
   const path = `api/cluster/nodes/${name}`;
   // A drain would give its load to the other nodes.
@@ -40,10 +48,9 @@ function nodeAction({ name, state, sessions }, nodes) {
 
 function Nodes({ nodes }) {
   const most = Math.max(1, ...nodes.map(node => node.sessions));
-  const state = node => (node.left ? badge('plain', 'Left') : badge(NODE_TONES[node.state], words(node.state)));
   return html`<${Table} rows=${nodes} rowKey=${node => node.name} empty="This node has not joined a cluster yet." columns=${[
     ['Node', node => html`<a href=${link('sessions', null, { node: node.name })}>${node.name}</a>`, 'name'],
-    ['State', state],
+    ['State', nodeState],
     ['Role', node => text(node.role && words(node.role)), 'wide'],
     ['Version', node => node.version, 'wide'],
     ['Sessions', node => html`<span class="bar wide"><i style=${{ width: `${(100 * node.sessions) / most}%` }} /></span>${number(node.sessions)}`, 'n'],

@@ -80,6 +80,10 @@ export function Page({ title, parent, within, sources, actions, children }) {
     document.title = `${title} · Sluice`;
   }, [title]);
   const [main] = sources;
+  // While the data for another filter are missing, the filter must stay, with its focus. The rest is hidden.
+  const hasShown = useRef(false);
+  const isLoaded = !main || Boolean(main.data);
+  hasShown.current ||= isLoaded;
   const stale = sources.find(source => source.isStale);
   const refused = sources.find(source => source.error && !source.isStale);
   const since = stale?.at ? `This data is stale. It was last updated at ${clock(stale.at)}.` : 'There is no data yet.';
@@ -96,7 +100,7 @@ export function Page({ title, parent, within, sources, actions, children }) {
       <//>`
     }
     ${refused && html`<${Notice} tone="plain" title=${refused.error.message} />`}
-    ${(!main || main.data) && html`<div class="view ${stale ? 'stale' : ''}">${children}</div>`}`;
+    ${hasShown.current && html`<div class="view ${isLoaded ? (stale ? 'stale' : '') : 'loading'}">${children}</div>`}`;
 }
 
 export const Notice = ({ tone, title, runbook, action, children }) => html`
@@ -121,20 +125,26 @@ export const Facts = ({ facts, large }) => html`
 
 /**
  * Each column is `[heading, cell of a row, classes, order]`. The class `n` is for numbers, and `wide` hides
- * a column on a phone. With an order, the heading sorts by it.
+ * a column on a phone. With an order, the heading sorts by it. `source` is the result of `useData` that has the rows,
+ * unless the page reports on it: the table then says when they are missing or stale.
  */
-export function Table({ columns, rows, rowKey, empty, sort }) {
-  if (!rows.length) return html`<p class="empty">${empty}</p>`;
+export function Table({ columns, rows, rowKey, empty, sort, source }) {
+  if (source && !source.data) return html`<p class="empty">${source.error?.message ?? 'Loading…'}</p>`;
+  const warning =
+    source?.isStale &&
+    html`<p class="pager error" role="status">This is the state of ${clock(source.at)}. ${source.error?.message ?? 'The node is slow to respond.'}</p>`;
+  if (!rows.length) return html`${warning}<p class="empty">${empty}</p>`;
   const heading = ([name, , classes, order]) => html`
     <th class=${classes} aria-sort=${order && order === sort ? (order === 'id' ? 'ascending' : 'descending') : null}>
       ${order ? html`<button onClick=${() => setQuery({ sort: order })}>${name}</button>` : name}
     </th>`;
   return html`
-    <div class="scroll"><table>
+    ${warning}
+    <div class="scroll ${warning ? 'stale' : ''}"><table>
       <thead><tr>${columns.map(heading)}</tr></thead>
       <tbody>${rows.map(
         row => html`
-          <tr key=${rowKey?.(row)}>${columns.map(([, cell, classes]) => html`<td class=${classes}>${cell(row)}</td>`)}</tr>`,
+          <tr key=${rowKey?.(row)}>${columns.map(([name, cell, classes]) => html`<td class=${classes} data-heading=${name}>${cell(row)}</td>`)}</tr>`,
       )}
       </tbody>
     </table></div>`;

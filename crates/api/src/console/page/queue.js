@@ -55,12 +55,13 @@ const Push = ({ name, push }) => html`
   <//>`;
 
 function Workers({ name }) {
-  const { data, error } = useData(`api/queues/${name}/workers`);
+  const workers = useData(`api/queues/${name}/workers`);
+  const { data } = workers;
   const silent = data?.silent_nodes ?? [];
   const note = silent.length ? `${silent.join(', ')} did not respond` : 'Seen in the last 15 minutes';
   return html`
     <${Card} title="Workers" aside=${html`<span class="faint">${note}</span>`}>
-      <${Table} rows=${data?.workers ?? []} empty=${error?.message ?? (data ? 'No worker has connected recently.' : 'Loading…')} columns=${[
+      <${Table} source=${workers} rows=${data?.workers} empty="No worker has connected recently." columns=${[
         ['Worker', it => it.name ?? text(it.address), 'name'],
         ['Client', it => [it.principal && `${it.principal} `, html`<span class="faint">${text(it.address)}</span>`], 'wide'],
         ['Received', it => number(it.received), 'n'],
@@ -169,8 +170,9 @@ function Actions({ queue }) {
   const name = queue.queue;
   const path = `api/queues/${name}`;
   const retry = html`
-    <${Action} key="retry" label="Retry now" question="Retry the failed messages of ${name} now?" path="${path}/retry">
-      <p>This skips the remaining wait for ${count(queue.retrying ?? 0, 'message')}.</p>
+    <${Action} key="retry" label="Retry now" question="Retry the failed messages of ${name} now?" path="${path}/retry"
+      done=${({ retried }) => `${count(retried, 'message')} made due now.`}>
+      <p>This skips the remaining wait of all messages that are retrying when you confirm. A moment ago, there were ${number(queue.retrying)}.</p>
     <//>`;
   const whilePaused = html`
     <${Action} key="delete" danger label="Delete" question="Delete ${name}?" method="DELETE" path=${path} done=${() => void location.assign(link('queues'))}>

@@ -38,9 +38,9 @@ const deadLetters = ({ queue, dead_letters }) =>
 
 const columns = alerts => [
   ['Queue', it => to('queues', it.queue), 'name'],
-  ['State', it => queueState(it, alerts), 'wide'],
+  ['State', it => queueState(it, alerts)],
   ['Depth', row => countLink(row.queue, row.depth), 'n'],
-  ['Oldest waiting', it => duration(it.oldest_waiting_ms), 'n'],
+  ['Oldest waiting', it => duration(it.oldest_waiting_ms), 'n wide'],
   ['In flight', row => countLink(row.queue, row.in_flight, { state: 'in_flight' }), 'n wide'],
   ['Retrying', row => countLink(row.queue, row.retrying, { state: 'retrying' }), 'n wide'],
   ['Finished', it => perSecond(it.finished_per_second), 'n wide'],
@@ -50,12 +50,13 @@ const columns = alerts => [
 
 /** The queues whose messages have waited for the longest time, and then the busiest. */
 export function BusiestQueues({ alerts }) {
-  const queues = useData('api/queues', 3000).data?.queues ?? [];
+  const list = useData('api/queues', 3000);
+  const queues = list.data?.queues ?? [];
   const sorted = queues.toSorted((a, b) => b.oldest_waiting_ms - a.oldest_waiting_ms || b.finished_per_second - a.finished_per_second);
   const all = html`<a href=${link('queues')}>${queues.length > IN_OVERVIEW ? `All ${number(queues.length)} queues` : 'All queues'}</a>`;
   return (
     queues.length > 0 &&
-    html`<${Card} title="Queues" aside=${all}><${Table} rows=${sorted.slice(0, IN_OVERVIEW)} rowKey=${it => it.queue} columns=${columns(alerts)} /><//>`
+    html`<${Card} title="Queues" aside=${all}><${Table} source=${list} rows=${sorted.slice(0, IN_OVERVIEW)} rowKey=${it => it.queue} columns=${columns(alerts)} /><//>`
   );
 }
 
@@ -63,7 +64,7 @@ export function Queues({ query }) {
   const list = useData('api/queues');
   const alerts = useAlerts();
   const queues = list.data?.queues.filter(it => [it.queue, ...it.topics].some(name => name.includes(query.search ?? ''))) ?? [];
-  return html`<${Page} title="Queues" sources=${[list]} actions=${list.data && html`<${CreateQueue} queues=${list.data.queues} />`}>
+  return html`<${Page} title="Queues" sources=${[list]} actions=${list.data && html`<${CreateQueue} />`}>
     <div class="toolbar"><${Search} query=${query} label="Search queue or topic" /></div>
     <${Card}>
       <${Table} rows=${pageOf(queues, query)} rowKey=${it => it.queue} empty=${query.search ? 'No queue matches.' : 'There are no queues.'}

@@ -2,17 +2,23 @@
 
 import { Alerts, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
-import { Dialog, DialogButton, FormError } from './dialog.js';
-import { Card, count, Facts, Notice, number, Page, Table, to, useFields } from './parts.js';
+import { Action, Dialog, DialogButton, FormError } from './dialog.js';
+import { Card, count, Facts, Notice, number, Page, Table, to, useFields, words } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
 import { fromOffset, heldBack, Records, topicPath, useRecords } from './topics.js';
 
 const MAX_RECORDS = 50;
 
 const groupPath = group => `api/groups/${encodeURIComponent(group)}`;
+const resetPath = group => `${groupPath(group)}/reset-offsets`;
 const sum = (resets, field) => resets.reduce((all, it) => all + it[field], 0);
-const byPartition = (resets, field) => ({ [resets[0].topic]: Object.fromEntries(resets.map(it => [it.partition, it[field]])) });
-const effect = resets => `${count(sum(resets, 'skipped'), 'record')} skipped, ${number(sum(resets, 'repeated'))} repeated`;
+const byPartition = (resets, offset) => ({ [resets[0].topic]: Object.fromEntries(resets.map(it => [it.partition, offset(it)])) });
+
+/** The node counts offsets. Transaction markers and compacted records have one too, so these are upper limits. */
+function effect(resets) {
+  const limit = field => (sum(resets, field) ? `up to ${count(sum(resets, field), 'record')}` : 'no records');
+  return `${limit('skipped')} skipped, ${limit('repeated')} repeated`;
+}
 
 const nextRecord = (group, { topic, partition }, label) => html`<a href=${link('groups', group, { topic, partition: String(partition) })}>${label}</a>`;
 
@@ -22,12 +28,17 @@ export const nextRecordColumn = group => ['', it => it.lag_records !== 0 && next
 /** Returns the sentence of an alert or a diagnosis, and a link to the record that it blames. */
 export const sentence = ({ detail, failed_record }, group) => [detail, failed_record && [' ', nextRecord(group, failed_record, 'Show the record')]];
 
-/** Describes the response to a reset. Unless the reset is complete, that is an error. */
-function outcome({ complete, error, partitions }) {
-  if (complete) return `The offsets are reset: ${effect(partitions)}.`;
+function outcome(response) {
+  checkComplete(response);
+  return `The offsets are reset: ${effect(response.partitions)}.`;
+}
+
+/** Throws unless all partitions are reset. */
+function checkComplete({ complete, error, partitions }) {
+  if (complete) return;
   const results = {
     reset: 'Reset',
-    outdated: 'Left as they are, because the group has moved on',
+    outdated: 'Left as they are, because the group’s offset has changed',
     not_reset: 'Not reset',
     unknown: 'May have been reset, so check the offsets before you try again',
   };
@@ -54,36 +65,27 @@ function Preview({ path, report }) {
         ['Partition', it => it.partition],
         ['From', it => number(it.from), 'n'],
         ['To', it => number(it.to), 'n'],
-        ['Skipped', it => number(it.skipped || null), 'n'],
-        ['Repeated', it => number(it.repeated || null), 'n'],
+        ['Skipped, at most', it => number(it.skipped || null), 'n'],
+        ['Repeated, at most', it => number(it.repeated || null), 'n'],
       ]} />
     </div>
-    <p><strong>${effect(resets)}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
+    <p><strong>${words(effect(resets))}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
     <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
-}
-
-/** Sends the offsets that the preview has shown. With `isSkip`, only forwards, and only from where the group was. */
-function Reset({ group, query, isSkip, children, ...action }) {
-  const [resets, report] = useState(null);
-  const path = `${groupPath(group)}/reset-offsets`;
-  const preview = query && withQuery(path, query);
-  const body = () => resets && { offsets: byPartition(resets, 'to'), from: isSkip ? byPartition(resets, 'from') : undefined };
-  return html`
-    <${Dialog} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!resets || (isSkip && !resets[0].skipped)}>
-      ${children}
-      ${preview && html`<${Preview} key=${preview} path=${preview} report=${report} />`}
-    <//>`;
 }
 
 export const ResetOffsets = props => html`<${DialogButton} label="Reset offsets"><${ResetForm} ...${props} /><//>`;
 
+/** Sends the offsets that the preview has shown, and skips no more records than it has counted. */
 function ResetForm({ group, topics }) {
+  const [resets, report] = useState(null);
   const { values, field } = useFields({ kind: 'time' });
   const { topic = topics[0], partition, kind, time, offset } = values;
   const target = kind === 'offset' ? { offset } : { to: kind === 'time' ? time && new Date(time).toJSON() : kind };
+  const preview = topic && (target.offset || target.to) && withQuery(resetPath(group), { topic, partition, ...target });
+  const body = () => resets && { offsets: byPartition(resets, it => it.to), min_from: byPartition(resets, it => Math.min(it.from, it.to)) };
   return html`
-    <${Reset} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Reset offsets" question="Reset the offsets of ${group}?"
-      inputs=${{ to: 'time' }}>
+    <${Dialog} label="Reset offsets" question="Reset the offsets of ${group}?" path=${resetPath(group)} body=${body} done=${outcome}
+      isIncomplete=${!resets} inputs=${{ to: 'time' }}>
       <div class="fields">
         <label>Topic<select ...${field('topic')} value=${topic}>${topics.map(it => html`<option value=${it}>${it}</option>`)}</select></label>
         <label>Partition<input ...${field('partition')} inputmode="numeric" placeholder="All" /></label>
@@ -96,6 +98,23 @@ function ResetForm({ group, topics }) {
         ${kind === 'time' && html`<label>Local time<input ...${field('time')} type="datetime-local" step="1" /></label>`}
         ${kind === 'offset' && html`<label>Offset<input ...${field('offset')} inputmode="numeric" /></label>`}
       </div>
+      ${preview && html`<${Preview} key=${preview} path=${preview} report=${report} />`}
+    <//>`;
+}
+
+/** Skips the record at `offset`, only if the group is still at `from`. No other record is between the two. */
+function Skip({ group, topic, partition, from, offset, isBlamed }) {
+  const body = () => ({ from: { [topic]: { [partition]: from } }, offsets: { [topic]: { [partition]: offset + 1 } } });
+  const done = response => {
+    const [{ result, from: current }] = response.partitions;
+    if (result === 'outdated') throw new Error(`Nothing was skipped, because the group has moved to offset ${number(current)}.`);
+    checkComplete(response);
+    return `The record at offset ${number(offset)} is skipped.`;
+  };
+  return html`
+    <${Action} danger label="Skip" question="Skip the record at offset ${number(offset)}?" path=${resetPath(group)} body=${body} done=${done}>
+      ${!isBlamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
+      <p>The group ${group} will continue with the next record. This one stays in ${topic} for other groups.</p>
     <//>`;
 }
 
@@ -108,21 +127,16 @@ export function NextRecords({ name, query: { topic, partition } }) {
   const blamed = alerts.data?.alerts.find(it => it.failed_record)?.failed_record;
   const isHere = it => it?.topic === topic && String(it.partition) === partition;
   const isBlamed = record => isHere(blamed) && record.offset === blamed.offset;
-  const start = at?.committed ?? 0;
+  const start = Math.max(at?.committed ?? 0, log?.first_offset ?? 0);
   const read = useRecords(at ? [{ path: fromOffset(topic, partition, start), max: MAX_RECORDS }] : [], Math.min(log?.end_offset ?? 0, start + MAX_RECORDS));
   const records = (read.data ?? []).filter(it => it.offset >= start);
   const none = heldBack(log) || (at?.lag_records === 0 ? 'The group has committed all records.' : 'No record after the committed offset can be read.');
   const skip = record =>
+    read.isDone &&
+    log &&
     record === records[0] &&
     (!blamed || isBlamed(record)) &&
-    html`
-      <${DialogButton} danger label="Skip">
-        <${Reset} danger isSkip group=${name} query=${{ topic, partition, offset: String(record.offset + 1) }}
-          label="Skip" question="Skip the record at offset ${record.offset}?">
-          ${!blamed && html`<p><strong>No client has reported that it fails on this record.</strong></p>`}
-          <p>The group ${name} will continue with the next record. This one stays in ${topic} for other groups.</p>
-        <//>
-      <//>`;
+    html`<${Skip} group=${name} topic=${topic} partition=${partition} from=${start} offset=${record.offset} isBlamed=${Boolean(blamed)} />`;
   return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${ResetOffsets} group=${name} topics=${[topic]} />`}>
     <${Alerts} source=${alerts} />
     ${

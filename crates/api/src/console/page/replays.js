@@ -9,10 +9,11 @@ import { Preview } from './selector.js';
 const TONES = { running: 'info', stopping: 'warn', stopped: 'plain', incomplete: 'bad', finished: 'good' };
 
 const range = ({ from, until }) => `from ${from == null ? 'the oldest record' : dateTime(from)} until ${until == null ? 'the end' : dateTime(until)}`;
-const done = ({ offsets, remaining_offsets }) => Math.max(0, offsets - remaining_offsets);
 
-/** A replay reads to the end of the log, so its offsets are no count of messages. Stopping ends all that remain. */
-const progress = replay => (replay.state.startsWith('stop') ? null : `${Math.floor((100 * done(replay)) / (replay.offsets || 1))} %`);
+/** An offset that is not searched yet may have no selected record, so only an upper limit is known, and no percentage. */
+const left = ({ remaining_offsets: offsets }) => (offsets ? `Up to ${count(offsets, 'message')}` : null);
+
+const started = ({ id, repeated }) => (repeated ? `The replay ${id} was already started. Nothing was changed.` : `The replay ${id} has started.`);
 
 function conditions({ key, key_base64, tenant, position: at, until_offset }) {
   const positions = at && (until_offset == null ? position(at) : `${position(at)} until ${until_offset}`);
@@ -20,14 +21,14 @@ function conditions({ key, key_base64, tenant, position: at, until_offset }) {
   return all.filter(Boolean).join(', ') || null;
 }
 
-function preview(replay) {
+function describePreview(replay) {
   if (replay.repeated) return html`<p>This replay was started ${ago(replay.started_at)}, and is ${replay.state}. To run it again, give it a new name.</p>`;
   const deleted = replay.partitions.filter(log => log.deleted_before != null).map(log => position({ ...log, offset: log.deleted_before }));
   return html`
     <p>
       <strong>${count(replay.matching, 'message')} written in this period will be delivered again.</strong>
       ${replay.unknown > 0 && ` The queue has no record of having run ${number(replay.unknown)} of them.`}
-      ${replay.left_out > 0 && ` This leaves out ${count(replay.left_out, 'message')}, such as unfinished, dead or cancelled ones.`}
+      ${replay.left_out > 0 && ` This leaves out ${count(replay.left_out, 'message')}, such as unfinished, dead or cancelled ones, even if they end before you confirm.`}
     </p>
     ${deleted.length > 0 && html`<p class="error">Kafka has deleted the records before ${deleted.join(', ')}.</p>`}`;
 }
@@ -36,7 +37,7 @@ export const StartReplay = ({ queue }) => html`<${DialogButton} label="Replay"><
 
 function ReplayForm({ queue }) {
   const { values, field, checkbox } = useFields({});
-  const [isReady, setReady] = useState(false);
+  const [preview, setPreview] = useState(null);
   const path = `api/queues/${queue.queue}/replay`;
   const request = values.from && {
     from: new Date(values.from).getTime(),
@@ -48,7 +49,8 @@ function ReplayForm({ queue }) {
     include_cancelled: values.include_cancelled,
   };
   return html`
-    <${Dialog} label="Replay" question="Replay records to ${queue.queue}?" path=${path} body=${() => request} isIncomplete=${!isReady}>
+    <${Dialog} label="Replay" question="Replay records to ${queue.queue}?" path=${path} body=${() => ({ ...request, bound: preview?.bound })}
+      done=${started} isIncomplete=${!preview}>
       <p>
         <strong>These are the times at which the records were written, not processed.</strong>
         ${' '}To repeat the work of a bad deploy, start early enough to include the messages that were waiting when it began.
@@ -62,7 +64,7 @@ function ReplayForm({ queue }) {
       </div>
       <label class="inline"><input ...${checkbox('include_delayed')} />Include records that had a delay</label>
       <label class="inline"><input ...${checkbox('include_cancelled')} />Include cancelled and discarded messages</label>
-      ${request && html`<${Preview} path=${path} body=${request} show=${preview} hasEffect=${replay => !replay.repeated && replay.matching > 0} setReady=${setReady} />`}
+      ${request && html`<${Preview} path=${path} body=${request} show=${describePreview} hasEffect=${replay => !replay.repeated && replay.matching > 0} setPreview=${setPreview} />`}
     <//>`;
 }
 
@@ -77,23 +79,22 @@ export function RunningReplay({ name }) {
   return (
     replay &&
     html`
-      <${Notice} tone="plain" title=${replay.state === 'running' ? `Replaying: ${progress(replay)}` : 'Stopping the replay'} action=${stop}>
+      <${Notice} tone="plain" title=${replay.state === 'running' ? `Replaying: up to ${count(replay.remaining_offsets, 'message')} left` : 'Stopping the replay'} action=${stop}>
         Records written ${range(replay)}${conditions(replay) && ` (${conditions(replay)})`}.
         ${replay.deleted_offsets > 0 && html` <span class="error">It has missed up to ${count(replay.deleted_offsets, 'message')} that Kafka has deleted.</span>`}
-        <progress max=${replay.offsets} value=${done(replay)} />
       <//>`
   );
 }
 
 export function Replays({ queue }) {
-  const { data, error } = useData(`api/queues/${queue.queue}/replays`);
+  const list = useData(`api/queues/${queue.queue}/replays`);
   return html`
     <${Card}>
-      <${Table} rows=${data?.replays ?? []} rowKey=${it => it.id} empty=${error?.message ?? (data ? 'No replays yet.' : 'Loading…')}
+      <${Table} source=${list} rows=${list.data?.replays} rowKey=${it => it.id} empty="No replays yet."
         columns=${[
           ['Replay', it => it.id, 'name'],
           ['State', it => badge(TONES[it.state], words(it.state))],
-          ['Progress', replay => text(progress(replay)), 'n'],
+          ['Left', replay => text(left(replay)), 'n'],
           ['Missed', replay => (replay.deleted_offsets ? badge('bad', `Up to ${number(replay.deleted_offsets)}`) : '0'), 'n'],
           ['Records written', it => words(range(it)), 'wide prose'],
           ['Filter', replay => text(conditions(replay)), 'wide cut'],

@@ -17,7 +17,7 @@ export const isEmpty = selector => !Object.values(selector).some(Boolean);
 
 /** Returns the selector of one message from a text such as `orders/0/17`; `null` if that is incomplete. */
 export function parsePosition(text) {
-  const [topic, partition, offset] = text.split(/\s*\/\s*/);
+  const [topic, partition, offset] = text.trim().split(/\s*\/\s*/);
   return offset ? { topic, partition, offset: plainNumber(offset) } : null;
 }
 
@@ -83,11 +83,18 @@ export function SearchPager({ search: { data, path }, query }) {
 /** The fields of a response that count only its own page. */
 const COUNTS = ['cancelled', 'in_flight', 'redriven', 'discarded', 'matching', 'unknown', 'left_out'];
 
+/** An error of a later page would otherwise look as if nothing was changed. */
+function withProgress(error, total, { body }) {
+  const changed = total.cancelled ?? total.redriven ?? total.discarded;
+  return body.dry_run || !changed ? error : new Error(`It has stopped after ${count(changed, 'message')}. ${error.message}`);
+}
+
 /** Repeats a request until its response has no `next`. Returns the last response, with the counts of all. */
 export async function sendPages(path, request) {
   let total = await sendOnce(path, request);
   while (total.next) {
-    const page = await sendOnce(path, { ...request, body: { ...request.body, after: total.next } });
+    const body = { ...request.body, after: total.next, bound: total.bound ?? request.body.bound };
+    const page = await sendOnce(path, { ...request, body }).catch(error => Promise.reject(withProgress(error, total, request)));
     for (const field of COUNTS.filter(name => page[name] != null)) page[field] += total[field];
     total = page;
   }
@@ -98,10 +105,10 @@ export async function sendPages(path, request) {
 const PREVIEW_DELAY = 300;
 
 /**
- * Sends `body` as a dry run, and shows the response with `show`. Reports through `setReady` whether
- * `hasEffect` holds for the response to the current body.
+ * Sends `body` as a dry run, and shows the response with `show`. If `hasEffect` holds for the response to the
+ * current body, passes that to `setPreview`, and otherwise `null`. The real request must carry its `bound`.
  */
-export function Preview({ path, body, show, hasEffect, setReady }) {
+export function Preview({ path, body, show, hasEffect, setPreview }) {
   const [{ response, error }, setState] = useState({});
   useLayoutEffect(() => {
     const abort = new AbortController();
@@ -113,14 +120,14 @@ export function Preview({ path, body, show, hasEffect, setReady }) {
       );
       if (abort.signal.aborted) return;
       setState(state);
-      setReady(Boolean(state.response && hasEffect(state.response)));
+      setPreview(state.response && hasEffect(state.response) ? state.response : null);
     };
     const timer = setTimeout(preview, PREVIEW_DELAY);
     setState({});
     return () => {
       clearTimeout(timer);
       abort.abort();
-      setReady(false);
+      setPreview(null);
     };
   }, [path, JSON.stringify(body)]);
   if (error) return html`<${FormError} error=${error} />`;

@@ -31,11 +31,12 @@ const TOPIC_COLUMNS = [
 ];
 
 export function Usage() {
-  const { principals = [], topics = [], silent_nodes = [] } = useData(`api/usage?limit=${IN_OVERVIEW}`, 5000).data ?? {};
+  const usage = useData(`api/usage?limit=${IN_OVERVIEW}`, 5000);
+  const { principals = [], topics = [], silent_nodes = [] } = usage.data ?? {};
   const aside = silent_nodes.length > 0 ? badge('warn', `Without ${silent_nodes.join(', ')}`) : html`<span class="faint">Last minute</span>`;
   // Without access rules, all requests are anonymous.
   const hasPrincipals = principals.some(it => it.principal !== 'anonymous');
   return html`
-    ${hasPrincipals && html`<${Card} title="Heaviest principals" aside=${aside}><${Table} rows=${principals} rowKey=${it => it.principal} columns=${PRINCIPAL_COLUMNS} /><//>`}
-    ${topics.length > 0 && html`<${Card} title="Writes by topic" aside=${aside}><${Table} rows=${topics} rowKey=${it => it.topic} columns=${TOPIC_COLUMNS} /><//>`}`;
+    ${hasPrincipals && html`<${Card} title="Heaviest principals" aside=${aside}><${Table} source=${usage} rows=${principals} rowKey=${it => it.principal} columns=${PRINCIPAL_COLUMNS} /><//>`}
+    ${topics.length > 0 && html`<${Card} title="Writes by topic" aside=${aside}><${Table} source=${usage} rows=${topics} rowKey=${it => it.topic} columns=${TOPIC_COLUMNS} /><//>`}`;
 }

@@ -1,0 +1,236 @@
+"""Cases of tests/checks/check-console in which the data change under an open dialog. An action must do no more than
+its dialog has said, and its result must stay on the page."""
+
+import os
+import pty
+import signal
+import subprocess
+import time
+
+import live
+from console import KEYS, admin
+from live import Failure, say
+from queue_tasks import WEEK_MS, Worker
+
+# Several partitions, so that both brokers lead some.
+TOPICS = {"backlog": 4, "reminders": 4, "letters": 1, "parcels": 1, "postings": 1}
+
+
+class Queue(Worker):
+    """A new queue with the name of its topic, and its worker."""
+
+    def __init__(self, harness, clients, name):
+        super().__init__(clients, f"{name}-1", name)
+        self.harness = harness
+        admin(harness, "PUT", f"queues/{name}", {"topics": [name]})
+
+    def produce(self, keys, **fields):
+        records = [{"key": key, "value": 1, **fields} for key in keys]
+        live.wait("jobs are written", lambda: self.clients.produce(self.queue, records), 60)
+
+    def count(self, state):
+        return len(admin(self.harness, "GET", f"queues/{self.queue}/messages?state={state}&limit=100")["messages"])
+
+    def expect_count(self, state, count):
+        if (found := self.count(state)) != count:
+            raise Failure(f"{self.queue} must have {count} messages that are {state}, and has {found}")
+
+    def move(self):
+        owner = next(it["node"] for it in admin(self.harness, "GET", "queues")["queues"] if it["queue"] == self.queue)
+        target = next(node.name for node in self.harness.nodes if node.name != owner)
+        admin(self.harness, "POST", f"queues/{self.queue}/move", {"node": target})
+
+    def delete(self):
+        admin(self.harness, "DELETE", f"queues/{self.queue}")
+
+
+class Command:
+    """A `sluice` command in a terminal, where it asks before it acts."""
+
+    def __init__(self, harness, line):
+        self.terminal, own_end = pty.openpty()
+        os.set_blocking(self.terminal, False)
+        command = [harness.program("sluice"), *line.split(), "--url", harness.nodes[0].admin_url]
+        env = {**os.environ, "SLUICE_API_KEY": KEYS["on-call"]}
+        self.process = subprocess.Popen(command, stdin=own_end, stdout=own_end, stderr=own_end, env=env)
+        self.output = b""
+        for step in ((os.close, self.terminal), (os.close, own_end), (self.process.wait,), (self.process.kill,)):
+            harness.cleanup.callback(*step)
+
+    def shows(self, text):
+        def is_shown():
+            try:
+                self.output += os.read(self.terminal, 1 << 16)
+            except BlockingIOError:
+                return text.encode() in self.output
+
+        try:
+            live.wait(f"the command shows {text!r}", is_shown, 60)
+        except Failure as failure:
+            raise Failure(f"{failure}\n{self.output.decode()}") from None
+
+    def confirm(self, result):
+        os.write(self.terminal, b"y\n")
+        self.shows(result)
+
+
+def check(harness, clients, page):
+    say("data that change under a dialog")
+    replay(harness, Queue(harness, clients, "backlog"), page)
+    cancel(harness, Queue(harness, clients, "reminders"), page)
+    redrive(harness, Queue(harness, clients, "letters"), page)
+    hand_over(harness, Queue(harness, clients, "parcels"), page)
+    skip(harness, page)
+
+
+def replay(harness, queue, page):
+    """A worker drains the backlog between the preview and its confirmation, and the owner changes."""
+    queue.produce(f"job-{number}" for number in range(62))
+    done = queue.receive(32)
+    queue.finish("ack", done)
+    command = Command(harness, "queues replay backlog --from earliest")
+    command.shows("until latest: 32.")
+    page.open("queues/backlog", "Depth\n30\n")
+    page.use("header button", "Replay")
+    page.choose("dialog [name=from]", time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() - 600)))
+    page.sees("32 messages written in this period", "leaves out 30 messages", within="dialog")
+    queue.finish("ack", queue.receive(30))
+    queue.move()
+    page.confirm("Replay records to backlog?")
+    page.close("has started")
+    page.sees("Replaying: up to 32 messages left", without="%")
+
+    def finish_replay():
+        queue.finish("ack", queue.expect(*(it["key"] for it in done)))
+        newest = lambda: admin(harness, "GET", "queues/backlog/replays")["replays"][0]
+        live.wait("the replay has finished", lambda: newest()["state"] == "finished", 30)
+
+    finish_replay()
+    command.confirm("has started")
+    finish_replay()
+    queue.delete()
+
+
+def cancel(harness, queue, page):
+    queue.produce(["first"], delay_ms=WEEK_MS)
+    page.open("queues/reminders?tab=messages&state=delayed", "first")
+    page.use("button", "Cancel these messages")
+    page.sees("1 message will be cancelled.", within="dialog")
+    queue.produce((f"later-{number}" for number in range(5)), delay_ms=WEEK_MS)
+    queue.move()
+    page.confirm("Cancel these messages of reminders?")
+    page.close("1 message cancelled.")
+    queue.expect_count("delayed", 5)
+
+    command = Command(harness, "queues cancel reminders --state delayed --all")
+    command.shows("(number: 5)")
+    queue.produce(["last"], delay_ms=WEEK_MS)
+    command.confirm("cancelled: 5.")
+    queue.expect_count("delayed", 1)
+
+    # The refusal outlives the row.
+    queue.produce(["quick"])
+    page.open("queues/reminders?tab=messages&state=waiting", "quick")
+    page.use("td button", "Cancel message")
+    queue.finish("ack", queue.expect("quick"))
+    page.confirm("Cancel message: reminders")
+    page.sees("No message was found.")
+    page.look("too-late")
+    page.close("Nothing was changed.")
+    queue.delete()
+
+
+def redrive(harness, queue, page):
+    def fail(*keys):
+        queue.produce(keys)
+        queue.finish("reject", queue.expect(*keys), reason="No such address")
+
+    fail("a", "b")
+    page.open("queues/letters?tab=dead_letters", "No such address\t2\t")
+    command = Command(harness, "queues redrive letters --all")
+    command.shows("(number: 2)")
+    page.use("button", "Discard all")
+    fail("c")
+    page.sees("No such address\t3\t")
+    command.confirm("redriven: 2.")
+    page.confirm("Discard 2 dead letters of letters?")
+    page.close("0 dead letters discarded.", "The other 2")
+    queue.expect_count("dead", 1)
+    queue.delete()
+
+
+def hand_over(harness, queue, page):
+    """The node still serves the last request when the user stops waiting."""
+
+    def hold_one():
+        queue.produce(["slow", "fast"])
+        slow, fast = queue.expect("slow", "fast")
+        queue.finish("ack", [fast])
+        return slow
+
+    slow = hold_one()
+    page.open("queues/parcels", "In flight\n1\n")
+    page.use("button", "Hand over")
+    page.confirm("Hand parcels over")
+    page.use("dialog button", "Stop waiting")
+    page.sees("The queue stays", within="dialog")
+    page.confirm("Hand parcels over")
+    page.use("dialog button", "Stop waiting")
+    queue.finish("ack", [slow])
+    page.sees("There is no such queue.")
+    page.close("You can now start the consumers")
+    page.open("events?queue=parcels", "on-call has created it.", "on-call has handed it over")
+
+    # No consumer has committed since, so taking the group back needs a recovery.
+    page.open("groups/parcels", "Offsets")
+    page.use("button", "Take over with a queue")
+    page.choose("dialog [name=order]", "none")
+    page.confirm("Take over with a queue?")
+    page.sees("was handed over", "Recover", within="dialog .error", without="recover")
+    page.look("recover")
+    page.browser.run("document.querySelector('dialog [name=recover]').click()")
+    page.confirm("Take over with a queue?")
+    page.sees("Depth\n0\n")
+
+    slow = hold_one()
+    command = Command(harness, "queues hand-over parcels --yes")
+    command.shows("Messages left for the workers: 1.")
+    command.process.send_signal(signal.SIGINT)
+    command.shows("Stopping")
+    queue.finish("ack", [slow])
+    command.shows("start the consumers")
+
+
+def skip(harness, page):
+    def reset(offset):
+        body = {"offsets": {"postings": {"0": offset}}, "create": True}
+        live.wait(
+            "the group is reset", lambda: admin(harness, "POST", "groups/books/reset-offsets", body)["complete"], 60
+        )
+
+    def expect_offset(offset):
+        if (found := admin(harness, "GET", "groups/books")["partitions"][0]["committed"]) != offset:
+            raise Failure(f"the group must be at {offset}, and is at {found}")
+
+    harness.call("fill", topic="postings", records=1300)
+    reset(20)
+    page.open("groups/books?topic=postings&partition=0", "Committed offset\n20")
+    page.use("main button", "Skip")
+    command = Command(harness, "groups reset-offsets books postings --to latest")
+    command.shows("skipped: up to 1280,")
+    reset(3)
+    page.sees("Committed offset\n3")
+    page.confirm("Skip the record at offset 20?")
+    page.close("Nothing was skipped, because the group has moved to offset 3.")
+    command.confirm("outdated")
+    expect_offset(3)
+
+    page.use("button", "Reset offsets")
+    page.choose("dialog [name=kind]", "offset")
+    page.choose("dialog [name=offset]", "1;234")
+    page.sees("Offset must be", within="dialog .error", without="`")
+    page.choose("dialog [name=offset]", "1,234")
+    page.sees("Up to 1,231 records skipped", within="dialog")
+    page.confirm("Reset the offsets of books?")
+    page.close("The offsets are reset")
+    expect_offset(1234)

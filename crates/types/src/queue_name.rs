@@ -29,8 +29,6 @@ impl QueueName {
     /// The limit on the number of characters. The names of a queue's own topics are longer, and
     /// must stay within [`TopicName::MAX_LEN`].
     pub const MAX_LEN: usize = 200;
-    /// What follows the name in its default dead-letter topic.
-    pub const DEAD_LETTER_SUFFIX: &str = ".dead-letters";
 
     /// Returns the name of the queue that would use this group, or `None` if no queue can.
     pub fn for_group(group: &GroupId) -> Option<Self> {

@@ -47,7 +47,7 @@ test-costs: ## list the ten integration tests that have used the most CPU time i
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
 
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
-	librdkafka balancers stream-clients serializers senders rest-clients generated-clients runtimes fluent-bit rust-guide skew
+	librdkafka balancers stream-clients serializers senders rest-clients generated-clients runtimes fluent-bit rust-guide install-check skew
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
 .PHONY: $(SOAK_PARTS) notices
@@ -91,6 +91,9 @@ runtimes: ## test the TypeScript library in Bun, Deno and workerd (Node)
 
 rust-guide: ## build and run the example of the Rust guide, in a project outside the workspace
 	tests/checks/check-rust-guide $(ARGS)
+
+install-check: ## install the last commit with cargo, from git and from an archive, and run it
+	tests/checks/check-install
 
 # Run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan).
 bench: ### run the main benchmarks

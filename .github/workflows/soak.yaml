@@ -34,6 +34,7 @@ jobs:
           - { target: runtimes }
           - { target: fluent-bit }
           - { target: rust-guide }
+          - { target: install-check }
           - { target: skew }
     runs-on: ubuntu-24.04
     timeout-minutes: 330

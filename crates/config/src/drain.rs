@@ -11,7 +11,7 @@ section! {
     ["drain"]
     pub struct DrainSettings {
         /// How long the node keeps serving requests, so that load balancers notice that it is not
-        /// ready. At most 70% of `timeout`.
+        /// ready. At most 70% of `timeout`. A node does not wait if no other one can take over.
         pub linger: Duration = duration("0s"..="10min").default("10s"),
         /// The time limit for the whole shutdown. Keep it below the platform's grace period, which
         /// is 30 s in Kubernetes.

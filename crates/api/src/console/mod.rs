@@ -59,6 +59,7 @@ const FILES: &[(&str, &str)] = files![
     "streams.js",
     "style.css",
     "team.js",
+    "topic-settings.js",
     "topics.js",
     "usage.js",
     "alerts.js"

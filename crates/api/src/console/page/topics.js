@@ -4,6 +4,7 @@ import { link, parseRecords, send, setQuery, useData, useIsVisible, withQuery } 
 import { Action } from './dialog.js';
 import { Card, clock, count, dateTime, due, duration, Facts, localTime, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
 import { html, useEffect, useState } from './preact.js';
+import { CreateTopic, TopicSettings } from './topic-settings.js';
 
 const MAX_RECORDS = 100;
 const RECORDS_PER_PAGE = 50;
@@ -16,7 +17,7 @@ const READ_INTERVAL = 100;
 export function Topics({ query }) {
   const list = useData('topics', 30000);
   const topics = list.data?.filter(it => it.topic.includes(query.search ?? '')) ?? [];
-  return html`<${Page} title="Topics" sources=${[list]}>
+  return html`<${Page} title="Topics" sources=${[list]} actions=${html`<${CreateTopic} />`}>
     <div class="toolbar"><${Search} query=${query} label="Search topic" /></div>
     <${Card}>
       <${Table} rows=${pageOf(topics, query)} rowKey=${it => it.topic} empty="There are no matching topics that you have access to." columns=${[
@@ -249,6 +250,7 @@ export function Topic({ name, query }) {
   return html`<${Page} title=${name} parent="topics" sources=${[{ ...source, data: [] }]} actions=${actions}>
     <${Summary} name=${name} topic=${topic} />
     ${topic && html`<${Partitions} name=${name} partitions=${topic.partitions} query=${query} />`}
+    ${topic && html`<${TopicSettings} topic=${topic} />`}
     <div class="toolbar">
       <${Search} query=${query} name="key_prefix" label="Key begins with" />
       <${Search} query=${query} name="header" label="Header, as name=value" />

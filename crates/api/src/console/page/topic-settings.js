@@ -1,0 +1,107 @@
+// @ts-check
+// The settings of a topic, and the dialogs that create, change and delete topics.
+
+import { link, withQuery } from './data.js';
+import { Dialog, DialogButton } from './dialog.js';
+import { Card, count, Table, useFields } from './parts.js';
+import { html, useState } from './preact.js';
+
+/**
+ * @typedef {object} Topic The response of `GET /api/topics/{topic}`.
+ * @property {string} topic
+ * @property {Record<string, string>} [configs]
+ * @property {string[]} [own_configs]
+ * @property {object[]} partitions
+ */
+
+/** @param {Topic} topic */
+const pathOf = topic => `api/topics/${encodeURIComponent(topic.topic)}`;
+
+/**
+ * Leaves a text that is not a whole number for the node to refuse.
+ * @param {string} text
+ */
+const asNumber = text => (/^\d+$/.test(text) ? Number(text) : text);
+
+export const CreateTopic = () => html`<${DialogButton} label="Create a topic"><${CreateForm} /><//>`;
+
+function CreateForm() {
+  const { values, field } = useFields({});
+  const body = () => ({ topic: values.topic, partitions: values.partitions ? asNumber(values.partitions) : undefined });
+  const open = () => void location.assign(link('topics', values.topic));
+  return html`
+    <${Dialog} label="Create" question="Create a topic?" path="api/topics" body=${body} done=${open} isIncomplete=${!values.topic}>
+      <label>Name<input ...${field('topic')} autofocus /></label>
+      <label>Partitions<input ...${field('partitions')} inputmode="numeric" placeholder="The brokers' default" /></label>
+    <//>`;
+}
+
+/** @param {{topic: Topic}} props */
+function PartitionsForm({ topic }) {
+  const { values, field } = useFields({});
+  /** @param {Topic} changed */
+  const done = changed => `The topic has ${count(changed.partitions.length, 'partition')}.`;
+  return html`
+    <${Dialog} danger label="Add partitions" question="Add partitions to ${topic.topic}?" method="PATCH" path=${pathOf(topic)}
+      body=${() => ({ partitions: asNumber(values.partitions) })} done=${done} isIncomplete=${!values.partitions}>
+      <label>Partitions afterwards (now ${topic.partitions.length})<input ...${field('partitions')} inputmode="numeric" autofocus /></label>
+      <p><strong>Most keys will move to another partition.</strong> Existing records stay where they are, so a key's new records can be read before its old ones. Partitions cannot be removed.</p>
+    <//>`;
+}
+
+/** @param {{topic: Topic, name: string}} props */
+function SettingForm({ topic, name }) {
+  const { values, field, checkbox } = useFields({ value: topic.configs?.[name] });
+  const body = () => ({ configs: { [name]: values.reset ? null : values.value } });
+  /** @param {Topic} changed */
+  const done = changed => `${name} is ${changed.configs?.[name] || 'empty'}.`;
+  return html`
+    <${Dialog} label="Change" question="Change ${name} of ${topic.topic}?" method="PATCH" path=${pathOf(topic)} body=${body} done=${done}>
+      <label>Value<input ...${field('value')} disabled=${values.reset} autofocus /></label>
+      ${topic.own_configs?.includes(name) && html`<label class="inline"><input ...${checkbox('reset')} />Use the brokers' default</label>`}
+      ${/retention|^cleanup\.policy$/.test(name) && html`<p>Kafka soon deletes the records that the new value does not keep, even if nobody has read them.</p>`}
+    <//>`;
+}
+
+/** @param {{topic: Topic}} props */
+function DeleteForm({ topic }) {
+  const { values, field, checkbox } = useFields({});
+  const done = () => {
+    location.assign(link('topics'));
+    return `${topic.topic} is deleted.`;
+  };
+  return html`
+    <${Dialog} danger label="Delete" question="Delete ${topic.topic} with all its records?" method="DELETE"
+      path=${withQuery(pathOf(topic), { force: values.force })} done=${done} isIncomplete=${values.name !== topic.topic}>
+      <label>Type its name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
+      <label class="inline"><input ...${checkbox('force')} />Force the deletion, even if a queue uses the topic</label>
+    <//>`;
+}
+
+/**
+ * Shows the settings that are set on the topic, or on request all.
+ * @param {{topic: Topic}} props
+ */
+export function TopicSettings({ topic }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const { configs, own_configs: own = [] } = topic;
+  const names = showsAll ? Object.keys(configs ?? {}) : own;
+  const empty = configs ? "All settings have the brokers' defaults." : 'Kafka does not show the settings of this topic.';
+  /** @type {[string, (name: string) => unknown, string][]} */
+  const columns = [
+    ['Setting', name => name, 'name'],
+    ['Value', name => configs?.[name], 'cut'],
+    ['Set by', name => (own.includes(name) ? 'Topic' : 'Brokers'), 'wide'],
+    ['', name => html`<${DialogButton} label="Change"><${SettingForm} topic=${topic} name=${name} /><//>`, 'n'],
+  ];
+  const actions = html`
+    <div class="actions">
+      ${configs && html`<button onClick=${() => setShowsAll(!showsAll)}>${showsAll ? 'Hide defaults' : 'Show all'}</button>`}
+      <${DialogButton} label="Add partitions"><${PartitionsForm} topic=${topic} /><//>
+      <${DialogButton} danger label="Delete topic"><${DeleteForm} topic=${topic} /><//>
+    </div>`;
+  return html`
+    <${Card} title="Settings" aside=${actions}>
+      <${Table} rows=${names} rowKey=${String} columns=${columns} empty=${empty} />
+    <//>`;
+}

@@ -1,0 +1,64 @@
+"""The case of tests/checks/check-console that creates, changes and deletes a topic."""
+
+import json
+
+import live
+from console import KEYS, MARKUP, Clients, Console
+from live import say
+
+TOPIC = "managed.refunds"
+
+
+def open_setting(page: Console, name: str) -> None:
+    script = f"""[...document.querySelectorAll('tr')].find(it => it.cells[0].innerText === {json.dumps(name)})
+        ?.querySelector('button').click() ?? !!document.querySelector('dialog')"""
+    live.wait(f"the dialog for {name} is open", lambda: page.browser.run(script), 30)
+    page.sees(f"Change {name} of {TOPIC}?", within="dialog")
+
+
+def check(harness: live.Harness, _clients: Clients, page: Console) -> None:
+    say("creating, changing and deleting a topic")
+    page.open("topics", "Create a topic")
+    page.use("button", "Create a topic")
+    page.type("dialog [name=topic]", TOPIC)
+    page.type("dialog [name=partitions]", "2")
+    page.confirm("Create a topic?")
+    page.sees(TOPIC, "All settings have the brokers' defaults.")
+
+    page.use("button", "Add partitions")
+    page.sees("Most keys will move", within="dialog")
+    page.choose("dialog [name=partitions]", "300")
+    page.confirm("Add partitions")
+    page.sees("at most 100 partitions", within="dialog")
+    page.choose("dialog [name=partitions]", "3")
+    page.confirm("Add partitions")
+    page.close("The topic has 3 partitions.")
+
+    page.use("button", "Show all")
+    open_setting(page, "compression.type")
+    page.choose("dialog [name=value]", MARKUP)
+    page.confirm("Change")
+    page.sees("Kafka refuses", MARKUP, within="dialog")
+    page.choose("dialog [name=value]", "zstd")
+    page.confirm("Change")
+    page.close("compression.type is zstd.")
+    page.use("button", "Hide defaults")
+    page.sees("zstd", without="segment.bytes")
+    page.look("topic-settings")
+    open_setting(page, "compression.type")
+    page.browser.run("document.querySelector('dialog [name=reset]').click()")
+    page.confirm("Change")
+    page.close("compression.type is producer.")
+
+    queue = f"{harness.nodes[0].url}/api/queues/managed"
+    headers = {"Authorization": f"Bearer {KEYS['shop']}"}
+    live.wait("the queue exists", lambda: live.request("PUT", queue, {"topics": [TOPIC]}, headers)[0] == 200, 60)
+    page.use("button", "Delete topic")
+    page.type("dialog [name=name]", TOPIC)
+    page.confirm("with all its records?")
+    page.sees("is used by the queue managed", within="dialog")
+    page.browser.run("document.querySelector('dialog [name=force]').click()")
+    page.confirm("with all its records?")
+    page.close(f"{TOPIC} is deleted.")
+    live.wait("the queue is deleted", lambda: live.request("DELETE", queue, None, headers)[0] == 204, 60)
+    page.sees("Create a topic", without=TOPIC + "\t")

@@ -53,7 +53,7 @@ def check(harness: live.Harness, _clients: Clients, page: Console) -> None:
     queue = f"{harness.nodes[0].url}/api/queues/managed"
     headers = {"Authorization": f"Bearer {KEYS['shop']}"}
     live.wait("the queue exists", lambda: live.request("PUT", queue, {"topics": [TOPIC]}, headers)[0] == 200, 60)
-    page.use("button", "Delete topic")
+    page.use("button", "Delete")
     page.type("dialog [name=name]", TOPIC)
     page.confirm("with all its records?")
     page.sees("is used by the queue managed", within="dialog")

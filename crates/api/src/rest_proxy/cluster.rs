@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use percent_encoding::utf8_percent_encode;
+use serde_json::value::{RawValue, to_raw_value};
 use sluice_kafka::admin::{ClusterMetadata, MetadataScope, PartitionMetadata};
 
 use super::errors::not_found;
@@ -15,6 +16,26 @@ pub(super) struct Cluster<'a> {
     pub(super) request: &'a RequestContext,
     pub(super) metadata: ClusterMetadata,
     pub(super) url: String,
+}
+
+#[derive(Serialize)]
+struct List<Item> {
+    data: Vec<Item>,
+    kind: String,
+    metadata: Value,
+}
+
+/// Adds items to a list that can have hundreds of thousands. As text they need far less memory, and
+/// the thread serves other requests between two calls.
+pub(super) async fn extend_long_list(
+    list: &mut Vec<Box<RawValue>>,
+    items: impl IntoIterator<Item = Value>,
+) -> Result<(), Problem> {
+    for item in items {
+        list.push(to_raw_value(&item).map_err(|error| Problem::internal(error.to_string()))?);
+    }
+    tokio::task::yield_now().await;
+    Ok(())
 }
 
 pub(super) fn encoded(name: &str) -> impl Display {
@@ -92,7 +113,7 @@ impl<'a> Cluster<'a> {
         parameter: &str,
         kind: &str,
         list_path: &str,
-        mut items: impl Iterator<Item = Value>,
+        mut items: impl Iterator<Item = impl Serialize>,
     ) -> Result<Reply, Problem> {
         if self.request.path_param(parameter).is_empty() {
             return self.list(kind, list_path, items);
@@ -104,13 +125,13 @@ impl<'a> Cluster<'a> {
         &self,
         kind: &str,
         list_path: &str,
-        items: impl Iterator<Item = Value>,
+        items: impl Iterator<Item = impl Serialize>,
     ) -> Result<Reply, Problem> {
-        let data: Vec<Value> = items.collect();
-        let url = format!("{}{list_path}", self.url);
-        Reply::json(
-            &json!({"kind": format!("Kafka{kind}List"), "metadata": {"self": url, "next": null}, "data": data}),
-        )
+        Reply::json(&List {
+            data: items.collect(),
+            kind: format!("Kafka{kind}List"),
+            metadata: json!({"self": format!("{}{list_path}", self.url), "next": null}),
+        })
     }
 
     pub(super) fn topic(&self, name: &TopicName, partitions: &[PartitionMetadata]) -> Value {

@@ -1,6 +1,6 @@
 //! Reads and changes the settings of topics, of brokers and of all brokers together, in version 3.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::http::{Method, StatusCode};
 use sluice_kafka::admin::{
@@ -8,7 +8,7 @@ use sluice_kafka::admin::{
 };
 use sluice_types::AdminRight;
 
-use super::cluster::{Cluster, encoded, is_named};
+use super::cluster::{Cluster, encoded, extend_long_list, is_named};
 use super::cluster_admin::{ClusterQuery, ClusterRight, own_admin};
 use super::errors::v3_body;
 use super::input::{Bounded, Lenient, Path, parameter, read};
@@ -70,15 +70,17 @@ fn describe(cluster: &Cluster<'_>, owner: &ConfigOwner, configs: &Configs) -> Ve
 pub(super) async fn of_topics(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
     let cluster = Cluster::with_topics(request, &path).await?;
     let admin = request.admin();
-    let mut items = Vec::new();
-    if let Some(topic) = &path.topic {
-        let owner = ConfigOwner::Topic(topic.clone());
-        items = describe(&cluster, &owner, &admin.configs(&owner).await?);
+    let all = if let Some(topic) = &path.topic {
+        let configs = admin.configs(&ConfigOwner::Topic(topic.clone())).await?;
+        BTreeMap::from([(topic.clone(), configs)])
     } else {
         let topics = BTreeSet::from_iter(cluster.metadata.topics.keys().cloned());
-        for (topic, configs) in admin.config_entries_of_topics(&topics).await? {
-            items.extend(describe(&cluster, &ConfigOwner::Topic(topic), &configs));
-        }
+        admin.config_entries_of_topics(&topics).await?
+    };
+    let mut items = Vec::new();
+    for (topic, configs) in all {
+        let described = describe(&cluster, &ConfigOwner::Topic(topic), &configs);
+        extend_long_list(&mut items, described).await?;
     }
     let topic = path.topic.as_ref().map_or("-", TopicName::as_str);
     let list = format!("/topics/{topic}/configs");

@@ -3,7 +3,7 @@
 use sluice_kafka::admin::PartitionMetadata;
 use sluice_kafka::client::require_all;
 
-use super::cluster::{Cluster, is_named};
+use super::cluster::{Cluster, extend_long_list, is_named};
 use super::errors::not_found;
 use super::input::{Path, no_partition};
 use crate::prelude::*;
@@ -65,7 +65,8 @@ pub(super) async fn of_broker(request: &RequestContext, path: Path) -> Result<Re
     let mut items = Vec::new();
     for (topic, partitions) in &cluster.metadata.topics {
         let held = partitions.iter().filter(|it| it.replicas.contains(&broker));
-        items.extend(held.map(|partition| replica(&cluster, topic, partition, broker)));
+        let described = held.map(|partition| replica(&cluster, topic, partition, broker));
+        extend_long_list(&mut items, described).await?;
     }
     let list = format!("/brokers/{broker}/partition-replicas");
     cluster.list("Replica", &list, items.into_iter())

@@ -95,8 +95,7 @@ impl Admin<'_> {
                 NamedResource::broker(any.id)
             }
         };
-        let found = self.describe_configs(vec![resource]).await?.pop();
-        match (found.unwrap_or(Err(Code::BadMessage)), owner) {
+        match (self.describe_one(resource).await?, owner) {
             (Ok(of_broker), ConfigOwner::Cluster) => Ok(cluster_defaults(of_broker)),
             (Err(Code::UnknownTopicOrPartition), ConfigOwner::Topic(topic)) => {
                 Err(Error::TopicNotFound(vec![topic.clone()]))
@@ -141,10 +140,19 @@ impl Admin<'_> {
     /// # Errors
     /// If the topic does not exist, or Kafka does not respond in time.
     pub async fn topic_configs(&self, topic: TopicName) -> Result<BTreeMap<String, String>, Error> {
-        match self.configs(&ConfigOwner::Topic(topic)).await {
-            Err(Error::AccessDenied(_) | Error::Unsupported(_)) => Ok(BTreeMap::new()),
-            configs => configs.map(values),
+        if self.kafka.config.has_embedded_broker {
+            return Ok(BTreeMap::new());
         }
+        match self.describe_one(NamedResource::topic(&topic)).await? {
+            Err(Code::TopicAuthorizationFailed) => Ok(BTreeMap::new()),
+            Err(Code::UnknownTopicOrPartition) => Err(Error::TopicNotFound(vec![topic])),
+            configs => configs.map(values).map_err(code_to_error),
+        }
+    }
+
+    async fn describe_one(&self, resource: NamedResource) -> Result<Result<Configs, Code>, Error> {
+        let found = self.describe_configs(vec![resource]).await?.pop();
+        Ok(found.unwrap_or(Err(Code::BadMessage)))
     }
 
     async fn describe_configs(

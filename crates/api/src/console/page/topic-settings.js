@@ -98,7 +98,7 @@ export function TopicSettings({ topic }) {
     <div class="actions">
       ${configs && html`<button onClick=${() => setShowsAll(!showsAll)}>${showsAll ? 'Hide defaults' : 'Show all'}</button>`}
       <${DialogButton} label="Add partitions"><${PartitionsForm} topic=${topic} /><//>
-      <${DialogButton} danger label="Delete topic"><${DeleteForm} topic=${topic} /><//>
+      <${DialogButton} danger label="Delete"><${DeleteForm} topic=${topic} /><//>
     </div>`;
   return html`
     <${Card} title="Settings" aside=${actions}>

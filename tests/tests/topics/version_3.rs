@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use sluice_tests::{AccessFile, TestKafka, TestNode, eventually, unique};
 
 use super::{DAY, DEADLINE, Fixture, RULES, Version3, WEEK};
+use crate::access::kafka_acls::logins::{add_user, login, shared_node};
 
 /// Returns one member of each item in a list.
 fn column(list: &Value, member: &str) -> Vec<Value> {
@@ -277,6 +278,32 @@ async fn acls_are_changed_only_as_the_callers_own_kafka_user() {
     );
     let is_empty = async || root.get(&list).await["data"] == json!([]);
     eventually(DEADLINE, "the ACLs are gone", is_empty).await;
+}
+
+#[tokio::test]
+async fn for_a_kafka_login_without_a_role_kafka_decides_alone() {
+    let fixture = Fixture::shared().await;
+    let node = shared_node().await.client();
+    let stranger = unique("stranger");
+    add_user(fixture.kafka, &stranger).await;
+    let stranger = Version3::new(login(&node, &stranger)).await;
+    let admin = Version3::new(login(&node, "admin")).await;
+    let topic = fixture.create_topic().await;
+    let retention = format!("/topics/{topic}/configs/retention.ms");
+    let acl = json!({
+        "resource_type": "TOPIC", "resource_name": topic, "pattern_type": "LITERAL",
+        "principal": "User:nobody", "host": "*", "operation": "READ", "permission": "ALLOW",
+    });
+    for (method, path, body, status) in [
+        (Method::PUT, retention.as_str(), json!({"value": "-1"}), 204),
+        (Method::POST, "/acls", acl, 201),
+        (Method::GET, "/broker-configs", Value::Null, 200),
+    ] {
+        stranger
+            .expect_error(method.clone(), path, body.clone(), 40301, "uthorization")
+            .await;
+        admin.call(method, path, body).await.expect(status);
+    }
 }
 
 #[tokio::test]

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use sluice_kafka::AclOperation;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{AccountLogin, RDKafkaErrorCode as Code};
+use sluice_kafka::{AclOperation, Error};
 use sluice_runtime::Deadline;
 use sluice_types::AssignmentMode;
 use tokio::time::Instant;
@@ -25,6 +25,8 @@ const MAX_DENIAL_DELAY: Duration = Duration::from_secs(1);
 
 /// How often a session of a Kafka login asks whether its user may still read.
 const ACL_INTERVAL: Duration = Duration::from_secs(30);
+/// The same after it has lost an ACL.
+const LOST_ACL_INTERVAL: Duration = Duration::from_secs(2);
 const ACL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which access Kafka has refused, and the progress of the check whether Kafka still refuses it.
@@ -76,6 +78,8 @@ pub(super) struct AccessCheck {
     /// The login whose password the Kafka consumer has got last.
     login: Option<AccountLogin>,
     acls_asked_at: Option<Instant>,
+    /// Why polls are refused, while the user of a login may not read one of the topics.
+    pub(super) lost_acl: Option<Error>,
 }
 
 impl AccessCheck {
@@ -145,18 +149,19 @@ impl AccessCheck {
 
     /// If it is due, asks Kafka whether the user of a login has lost the ACL to read a topic. A session
     /// with a full buffer sends no fetch that Kafka could refuse, and a slow client would go on reading.
+    /// The future returns the new `lost_acl`, unless Kafka cannot be asked.
     pub(super) fn ask_for_acls(
         &mut self,
         setup: &Setup,
         member: &Member,
-    ) -> Option<impl Future<Output = bool> + use<>> {
+    ) -> Option<impl Future<Output = Result<Option<Error>, Error>> + use<>> {
         setup.login_user()?;
-        if self
-            .acls_asked_at
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            < ACL_INTERVAL
-        {
+        let interval = self
+            .lost_acl
+            .as_ref()
+            .map_or(ACL_INTERVAL, |_| LOST_ACL_INTERVAL);
+        let asked_at = self.acls_asked_at.get_or_insert_with(Instant::now);
+        if asked_at.elapsed() < interval {
             return None;
         }
         self.acls_asked_at = Some(Instant::now());
@@ -173,9 +178,11 @@ impl AccessCheck {
                 identity: setup.kafka_identity(),
                 deadline: Deadline::after(ACL_TIMEOUT),
             };
-            let acls = admin.topic_acls(&Vec::from_iter(&topics)).await;
-            let mut known = acls.iter().flatten().filter(|it| !it.are_unknown());
-            known.any(|it| !it.allows(AclOperation::Read))
+            let acls = admin.topic_acls(&Vec::from_iter(&topics)).await?;
+            let mut known = acls.iter().zip(&topics).filter(|(it, _)| !it.are_unknown());
+            let lost = known.find(|(it, _)| !it.allows(AclOperation::Read));
+            let refusal = |topic| format!("the user may not read the topic {topic}");
+            Ok(lost.map(|(_, topic)| Error::AccessDenied(refusal(topic))))
         })
     }
 

@@ -1033,10 +1033,9 @@ impl SessionActor {
             self.take_access_step(step, ctx);
         }
         if let Some(asking) = self.access_check.ask_for_acls(&self.setup, &self.member) {
-            self.spawn(ctx, asking, |is_denied, actor, ctx| {
-                if is_denied && actor.is_running() {
-                    let code = RDKafkaErrorCode::TopicAuthorizationFailed;
-                    actor.on_access_denied(code, "an ACL was revoked", ctx);
+            self.spawn(ctx, asking, |asked, actor, _| {
+                if let Ok(lost_acl) = asked {
+                    actor.access_check.lost_acl = lost_acl;
                 }
             });
         }

@@ -45,6 +45,9 @@ impl SessionActor {
         reply: SessionReply<PollResponse>,
         ctx: &mut Ctx,
     ) {
+        if let Some(refusal) = self.access_check.lost_acl.clone() {
+            return reply.refuse(refusal.into());
+        }
         match PollKind::of(&request) {
             PollKind::Exclusive => self.start_exclusive_poll(request, reply, ctx),
             PollKind::Shared(shared) => self.start_shared_poll(request, shared, reply, ctx),

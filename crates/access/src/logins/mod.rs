@@ -307,7 +307,10 @@ impl KafkaLogins {
 
     /// Returns the credentials with which the Kafka clients of a user log in.
     pub(crate) fn credentials(&self, user: &KafkaUserName) -> Option<Arc<KafkaCredentials>> {
-        self.users.credentials(user)
+        // A client with an expired token does not fail, but waits for another one.
+        let credentials = self.users.credentials(user)?;
+        let has_expired = login::token_end(&credentials).is_some_and(|end| end <= self.clock.now());
+        (!has_expired).then_some(credentials)
     }
 
     /// Returns the credentials of a user, encrypted for the other nodes.

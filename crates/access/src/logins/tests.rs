@@ -189,6 +189,8 @@ async fn clients_change_to_a_later_token_before_theirs_expires() {
     sleep(Duration::from_secs(5)).await;
     let expired = node.send(None, &first).await.unwrap_err();
     assert_eq!(expired, InvalidCredential::Ended.into());
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(node.secret_in_use(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use sluice_tests::cpu_time::CpuTime;
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{AccessFile, ApiClient, unique};
 use tokio::time::Instant;
@@ -64,7 +65,9 @@ async fn a_node_of_4_gib_serves_500_active_users_without_a_refusal() {
         ]
     };
     let before = used();
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS {
+        let began_at = Instant::now();
+        let cpu_before = CpuTime::of(node.pid()).seconds();
         let write = async |user: &String| {
             // Records without a key go to all three brokers.
             for _ in 0..3 {
@@ -74,6 +77,11 @@ async fn a_node_of_4_gib_serves_500_active_users_without_a_refusal() {
         stream::iter(&users)
             .for_each_concurrent(16, |user| write(user))
             .await;
+        let cpu = CpuTime::of(node.pid()).seconds() - cpu_before;
+        eprintln!(
+            "round {round}: {:?}, {cpu:.1} s of CPU time",
+            began_at.elapsed()
+        );
     }
     let after = used();
     eprintln!("threads, open files and KiB: {before:?} before, {after:?} with {USERS} users");

@@ -37,6 +37,9 @@ pub struct TopicStreamQuery {
     pub protobuf_names: ApiProtobufNames,
     /// Whether fields of Protobuf messages that have their default value are returned too; by default `false`
     pub protobuf_defaults: Option<Flag>,
+    /// With `true`, each key and value is a string: its stored text, or its JSON if it has a schema. No
+    /// parser then changes its numbers or its order. By default `false`
+    pub as_text: Option<Flag>,
     /// How headers are returned; by default as an object
     pub headers_format: Option<ApiHeadersFormat>,
 }

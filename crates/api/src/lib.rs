@@ -5,7 +5,7 @@
 //! queues/      queues: receive, acknowledge, release …
 //! produce/     writes records, also in transactions
 //! ingest/      writes bodies as they are: webhooks, logs, CloudEvents
-//! streams/     follows topics without a session
+//! streams/     follows topics without a session, and reads them page by page
 //! one_call/    reads and writes with single requests, without a session
 //! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
 //! admin/       for operators: metrics, sessions, groups and their offsets, streams, events, nodes;

@@ -41,6 +41,8 @@ pub enum RequestStep {
     CheckKafka,
     /// `POST /consume` got no message, and asks whether Kafka still has the topic.
     CheckTopic,
+    /// A poll got no record, and asks whether its group has any left.
+    CheckCaughtUp,
     /// The description of a queue asks Kafka how much is in the queue.
     ReadQueueDepth,
     /// A receive request first acknowledges the messages in its field `ack`.
@@ -53,6 +55,7 @@ impl RequestStep {
             Self::AskNodesBriefly => 250,
             Self::AskNodes | Self::CheckKafka => 1_000,
             Self::CheckTopic => 2_000,
+            Self::CheckCaughtUp => 4_000,
             Self::FindLateCommits | Self::ReadQueueDepth | Self::AckBeforeReceive => 5_000,
         })
     }

@@ -105,6 +105,7 @@ impl Args {
             value_format: Some(ApiFormat(self.value_format.unwrap_or(default))),
             protobuf_names: ApiProtobufNames(ProtobufNames::Json),
             protobuf_defaults: None,
+            as_text: None,
             // An object has only the last of several headers with the same name.
             headers_format: Some(ApiHeadersFormat(HeadersFormat::List)),
         };

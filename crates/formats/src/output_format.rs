@@ -26,6 +26,9 @@ pub struct MessageFormat {
     pub value: Option<Format>,
     pub protobuf: ProtobufJson,
     pub dialect: JsonDialect,
+    /// Whether JSON is written as a string with its text, which no parser of a client changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_text: bool,
 }
 
 impl MessageFormat {
@@ -36,6 +39,21 @@ impl MessageFormat {
             value,
             protobuf: ProtobufJson::default(),
             dialect: JsonDialect::Sluice,
+            is_text: false,
+        }
+    }
+
+    /// Returns a format in which keys and values are strings. By default, those with a schema are decoded
+    /// if there is a schema registry.
+    pub fn text(key: Option<Format>, value: Option<Format>, has_registry: bool) -> Self {
+        let default = if has_registry {
+            Format::Auto
+        } else {
+            Format::String
+        };
+        Self {
+            is_text: true,
+            ..Self::new(key.or(Some(default)), value.or(Some(default)))
         }
     }
 

@@ -59,4 +59,5 @@ pub use reader::{
     Fetched, FetchedPartitions, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader,
     TailBody, TailRecords, TailWriter, TopicLog, TopicTail, WantedOffsets,
 };
+pub use reader::{LagRequest, PageRecords, PageRequest, TimeRange};
 pub use sample_broker::SampleBroker;

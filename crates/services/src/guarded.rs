@@ -1,8 +1,9 @@
 //! Keeps handlers from reading and writing topics without a check of the caller's rights.
 
 use sluice_access_rules::{Caller, RequiredRights};
+use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::Transactions;
-use sluice_kafka::{ProducerTotals, Producers, TopicTail};
+use sluice_kafka::{LagRequest, ProducerTotals, Producers, TopicTail};
 use sluice_runtime::{Budget, Deadline};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, TopicName};
@@ -36,6 +37,20 @@ impl Guarded {
         required: &RequiredRights<'_>,
     ) -> Option<&TopicStreams> {
         caller.has_rights(required).then_some(&self.topic_streams)
+    }
+
+    /// See [`TopicTail::group_lag`]. It needs no right to read, because it returns nothing of a record.
+    ///
+    /// # Errors
+    /// If Kafka refuses a request, or does not respond for every partition.
+    pub async fn group_lag(
+        &self,
+        caller: &Caller,
+        admin: &Admin<'_>,
+        request: LagRequest,
+    ) -> Result<i64, sluice_kafka::Error> {
+        let principal = caller.sharing_principal();
+        self.topic_tail.group_lag(admin, principal, request).await
     }
 
     /// Returns the memory for records that Kafka has not acknowledged yet.

@@ -9,6 +9,7 @@
 //!
 //!   record.rs  a record, and its JSON in each format     cursor.rs  the text of a position
 //!   convert.rs filters and encodes records, within limits line.rs    keeps JSON on one line
+//!   page.rs    reads a page instead, with the same start and cursor
 //! ```
 //! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
 //! capacity, so nothing is queued for it, and nobody waits for it.
@@ -22,6 +23,7 @@ mod cursor;
 mod feed;
 mod line;
 mod metrics;
+mod page;
 mod record;
 mod start;
 mod stream;
@@ -29,6 +31,7 @@ mod stream;
 pub use cursor::{Cursor, Selection};
 pub use feed::{StreamsConfig, TopicStreams};
 pub use line::remove_line_breaks;
+pub use page::{Page, PageSpec};
 pub use start::{Start, StreamSpec};
 pub use stream::{EventWriter, Notice, TopicStream};
 
@@ -43,4 +46,7 @@ pub enum Error {
     /// The cursor would not fit into the header of a request.
     #[error("the stream has too many partitions")]
     TooManyPartitions,
+    /// The cursor of a page is from an earlier topic with the same name.
+    #[error("the topic was deleted and created again")]
+    TopicRecreated,
 }

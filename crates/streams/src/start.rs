@@ -72,7 +72,7 @@ impl TopicStreams {
         Ok(TopicStream::new(spec, cursor, feeds))
     }
 
-    async fn position(
+    pub(crate) async fn position(
         &self,
         spec: &StreamSpec,
         index: usize,
@@ -110,20 +110,7 @@ impl TopicStreams {
             if let Some(given) = spec.offsets.get(&number) {
                 *offset = given.get();
             }
-            if let (true, Some(partition), Ok(first), Ok(end)) = (
-                *offset > range.end,
-                name(log, number),
-                Offset::new(range.start),
-                Offset::new(range.end),
-            ) {
-                let position = Offset::new(*offset).ok();
-                return Err(KafkaError::OffsetOutOfRange {
-                    partition,
-                    position,
-                    first,
-                    end,
-                });
-            }
+            check_offset(log, number, *offset)?;
             if !spec.selection.has(number) {
                 *offset = 0;
             }
@@ -131,6 +118,25 @@ impl TopicStreams {
         let topic_id = topic_id(log);
         Ok(Position { topic_id, offsets })
     }
+}
+
+/// Refuses an offset after the end of a partition's log.
+pub(crate) fn check_offset(log: &TopicLog, number: usize, offset: i64) -> Result<(), KafkaError> {
+    let range = &log.offsets[number];
+    let (true, Some(partition), Ok(first), Ok(end)) = (
+        offset > range.end,
+        name(log, number),
+        Offset::new(range.start),
+        Offset::new(range.end),
+    ) else {
+        return Ok(());
+    };
+    Err(KafkaError::OffsetOutOfRange {
+        partition,
+        position: Offset::new(offset).ok(),
+        first,
+        end,
+    })
 }
 
 /// Returns what a cursor keeps of the topic's id.

@@ -33,7 +33,7 @@ limits! {
     InflightResponseBytes = "limits.inflight_response_bytes", "responses that clients have not received yet leave no memory for this one";
     LargeBatches = "large_batches", "the next batch of records waits for memory; raise limits.memory_bytes if this lasts";
     Conversions = "conversions", "the node had too little time or memory to convert the records";
-    TopicReads = "topic_reads", "too many requests read the newest messages of topics on this node";
+    TopicReads = "topic_reads", "too many requests read topics without a session on this node";
     WaitingCalls = "waiting_calls", "too many calls wait for messages of this topic and group";
     NewSessions = "new_sessions", "sessions are requested through this node faster than they can be created";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";

@@ -6,6 +6,7 @@
 //! topic_changes.rs topics and partitions come and go
 //! slow_client.rs   a client that needs longer for a response than its session lasts
 //! consume.rs       polls
+//! caught_up.rs     polls that say whether the group has records left
 //! stream.rs        polls as a stream
 //! filter.rs        filters, also of `GET /messages`
 //! cursor/          polls with `after`
@@ -23,6 +24,7 @@
 //! ```
 
 mod assignment;
+mod caught_up;
 mod commit;
 mod consume;
 mod cursor;

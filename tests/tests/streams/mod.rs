@@ -4,11 +4,13 @@
 //! reading.rs   where a stream begins and ends, its formats, bad input
 //! changes.rs   retention, new partitions, a topic that is created again, a Kafka that is away
 //! sharing.rs   one reader for all, slow clients, limits, rights
+//! pages.rs     `GET /api/topics/{topic}/records`, which has the same cursors
 //! oracle.rs    hundreds of clients while nodes are killed, frozen and drained
 //! ```
 
 mod changes;
 mod oracle;
+mod pages;
 mod reading;
 mod sharing;
 

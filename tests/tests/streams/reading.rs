@@ -177,6 +177,13 @@ async fn the_dev_node_has_streams() {
     let (_, id) = values(&mut stream, 3).await;
     let (mut resumed, _) = open(&node.client(), "orders", &format!("after={id}")).await;
     values(&mut resumed, 1).await;
+    let client = node.client();
+    let page = client.call(
+        Method::GET,
+        "/api/topics/orders/records?from=1&max_records=2",
+        (),
+    );
+    assert_eq!(page.await.expect(200).records().len(), 2);
     node.sigterm();
     assert_eq!(stream.last().await.data["reason"], "shutting_down");
 }

@@ -119,3 +119,41 @@ pub struct GroupPartition {
     #[schema(required)]
     pub error: Option<String>,
 }
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+pub struct GroupLagQuery {
+    /// The topics that the group reads, such as `orders,refunds`; by default those of its offsets and of
+    /// its sessions in the last 6 hours
+    pub topics: Option<TopicsInQuery>,
+}
+
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+pub struct TopicsInQuery(pub BTreeSet<TopicName>);
+
+inline_schema!(TopicsInQuery = json!({"type": "string", "minLength": 1, "examples": ["orders"]}));
+
+impl TopicsInQuery {
+    fn parse(text: &str) -> Result<Self, String> {
+        let names = text.split(',');
+        let count = names.clone().count();
+        if count > MAX_TOPICS {
+            return Err(format!("must have 1 to {MAX_TOPICS} topics, not {count}"));
+        }
+        names.map(parse_text).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// The current lag of a consumer group.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(example = json!({"group_id": "demo", "topics": ["orders"], "lag_records": 5000}))]
+pub struct GroupLag {
+    pub group_id: ApiGroupId,
+    /// The topics that were counted.
+    #[schema(value_type = Vec<ApiTopicName>)]
+    pub topics: BTreeSet<TopicName>,
+    /// The offsets after the committed ones; in a partition without a commit, all of them. It is 0 if only
+    /// markers of transactions and aborted records are left.
+    pub lag_records: i64,
+}

@@ -375,8 +375,8 @@ codes! {
 
     "The consumer group" {
         GroupNotFound = "group_not_found", 404, "No such group", Client, Refused {
-            cause: "The group that is to be deleted or whose offsets are to be reset, or the one in a queue's `start`, does not exist or has not read the topic.",
-            action: "Correct the name. To give a new group its offsets, set `create`.",
+            cause: "The group that is to be deleted, measured or reset, or the one in a queue's `start`, does not exist or has not read the topic.",
+            action: "Correct the name. To give a new group its offsets, set `create`. For its lag, name its `topics`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
             cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent the group's deletion or a reset of its offsets, or keep a queue from taking the group over or handing it over. The commits of a consumer can prevent a handover too.",

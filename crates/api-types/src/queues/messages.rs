@@ -124,6 +124,10 @@ with_selector! {
         pub limit: Limit<100>,
         /// The `next` of the previous response
         pub after: Option<After>,
+        /// With `true`, the key and the value of `record` are strings, as in the stream of a topic
+        pub as_text: Option<Flag>,
+        /// How the headers of `record` are returned; by default as an object
+        pub headers_format: Option<ApiHeadersFormat>,
     }
 }
 

@@ -45,6 +45,9 @@ pub struct ConsumeRequest {
     /// commit has succeeded. Requires `after`.
     #[schema(default = false)]
     pub commit: bool,
+    /// Whether the response has `caught_up`, by default `{default}`.
+    #[schema(default = false)]
+    pub check_caught_up: bool,
 }
 
 // A response of a running session is written by hand, from the memory of librdkafka.
@@ -53,6 +56,11 @@ pub struct ConsumeRequest {
 #[schema(example = json!({"records": [{"topic": "orders", "partition": 0, "offset": 0, "timestamp": 1704537600000i64, "key": "order-123", "value": {"order_id": "123"}, "headers": {"correlation_id": "abc-123"}}], "timestamp": 1704537600500i64, "cursor": "…", "generation": 1}))]
 #[schema(as = ConsumeResult)]
 pub struct ConsumeResponse {
+    /// Only with `check_caught_up`. `true` if the response has no records, this session has none left,
+    /// and the group has committed all records of the other partitions of its topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub caught_up: Option<bool>,
     /// Send it as `after` in the next poll, or commit it.
     #[schema(max_length = 16384)]
     pub cursor: String,

@@ -4,6 +4,7 @@
 mod alerts;
 mod delete_group;
 mod events;
+mod group_lag;
 mod groups;
 mod metrics;
 mod nodes;
@@ -35,6 +36,7 @@ pub(crate) static SCOPED_API: ApiDefinition = ApiDefinition {
         &sessions::END,
         &groups::LIST,
         &groups::DESCRIBE,
+        &group_lag::LAG,
         &delete_group::DELETE,
         &reset_offsets::PREVIEW,
         &reset_offsets::RESET,

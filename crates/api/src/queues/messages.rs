@@ -66,6 +66,13 @@ fn found_message(message: InspectedMessage, record: Option<Box<RawValue>>) -> Fo
 struct Lookup {
     queue: RequestedQueue,
     command: FindMessages,
+    format: RecordFormat,
+}
+
+#[derive(Clone, Copy)]
+struct RecordFormat {
+    as_text: bool,
+    headers: HeadersFormat,
 }
 
 impl Input for Lookup {
@@ -84,7 +91,17 @@ impl Input for Lookup {
         };
         let page = page_request(given.limit, given.after);
         let command = FindMessages { selector, page };
-        Ok(Self { queue, command })
+        let format = RecordFormat {
+            as_text: given.as_text.is_some_and(|flag| flag.0),
+            headers: given
+                .headers_format
+                .map_or(HeadersFormat::Object, |it| it.0),
+        };
+        Ok(Self {
+            queue,
+            command,
+            format,
+        })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -96,14 +113,19 @@ impl Input for Lookup {
 async fn record_as_json(
     request: &RequestContext,
     record: &ShownRecord,
+    input: RecordFormat,
 ) -> Result<Box<RawValue>, Problem> {
+    let RecordFormat { as_text, headers } = input;
     let state = request.state();
     let record = record.decode()?;
-    let mut format = MessageFormat::new(Some(Format::Auto), Some(Format::Auto));
-    if !state.kafka.has_schema_registry() {
-        format.key = Format::String;
-        format.value = None;
-    }
+    let has_registry = state.kafka.has_schema_registry();
+    let format = if as_text {
+        MessageFormat::text(None, None, has_registry)
+    } else if has_registry {
+        MessageFormat::new(Some(Format::Auto), Some(Format::Auto))
+    } else {
+        MessageFormat::new(None, None)
+    };
     let share = state
         .response_budget
         .waiting_share(request.caller().sharing_principal());
@@ -112,7 +134,7 @@ async fn record_as_json(
     let writing = state.record_encoder.write_members(
         &mut json,
         record.borrowed(),
-        (format, HeadersFormat::Object),
+        (format, headers),
         &share,
         true,
         deadline,
@@ -129,7 +151,7 @@ async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem>
     let mut messages = Vec::new();
     for message in page.items {
         let record = match &message.record {
-            Some(record) => Some(record_as_json(request, record).await?),
+            Some(record) => Some(record_as_json(request, record, input.format).await?),
             None => None,
         };
         messages.push(found_message(message, record));

@@ -168,7 +168,7 @@ impl OwnerCall for PollRecords {
             .inspect_err(|_| session.handle().renew())?;
         let writer = Arc::new(RecordsWriter::new(settings));
         let max_records = NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN);
-        Ok(self.poll.run(here, writer, max_records).await?.into())
+        Ok(self.poll.run(&here, writer, max_records).await?.into())
     }
 
     fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {

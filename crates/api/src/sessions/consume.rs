@@ -9,6 +9,7 @@ use sluice_cluster::sessions::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
 
+use super::caught_up::add_caught_up;
 use super::response_writer::RecordsWriter;
 use super::{Poll, SESSION_ERRORS, ToSession};
 use crate::prelude::*;
@@ -47,6 +48,8 @@ pub(super) struct Consume {
     pub(super) poll: Poll,
     pub(super) max_records: NonZeroU32,
     pub(super) headers_format: HeadersFormat,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) check_caught_up: bool,
 }
 
 /// The response to a poll, and what a stream must know of it.
@@ -76,7 +79,10 @@ impl OwnerCall for Consume {
 
     async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let writer = Arc::new(RecordsWriter(self.headers_format));
-        let mut response = self.poll.run(here, writer, self.max_records).await?;
+        let mut response = self.poll.run(&here, writer, self.max_records).await?;
+        if self.check_caught_up {
+            add_caught_up(&here, &mut response).await?;
+        }
         Ok(Some(Polled {
             cursor: std::mem::take(&mut response.cursor),
             generation: response.generation,
@@ -112,6 +118,7 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Consume,
         },
         max_records: body.max_records.non_zero(),
         headers_format: body.headers_format.0,
+        check_caught_up: body.check_caught_up,
     })
 }
 
@@ -141,6 +148,7 @@ pub(super) async fn poll_session(
     let new_cursor = || Some(initial_cursor(id, state.ownership.creation_stamp_of(id)?));
     let cursor = consume.arguments.poll.after.clone().or_else(new_cursor);
     let response = ConsumeResponse {
+        caught_up: consume.arguments.check_caught_up.then_some(false),
         cursor: cursor.ok_or(Error::OwnerUnavailable)?,
         gaps: Vec::new(),
         generation: 0,

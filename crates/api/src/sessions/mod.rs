@@ -5,6 +5,7 @@
 //! subscription.rs  changes its topics
 //! consume.rs       polls it
 //! poll.rs          what it shares with the polls of other APIs
+//! caught_up.rs     says whether its group has records left
 //! stream.rs        polls it in a loop, and sends the responses as events
 //! response_writer.rs writes the response of a poll
 //! commit.rs        commits offsets
@@ -15,6 +16,7 @@
 //! ```
 
 mod assignment;
+mod caught_up;
 mod commit;
 mod consume;
 mod description;

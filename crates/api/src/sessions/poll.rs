@@ -36,7 +36,7 @@ impl Poll {
     /// Waits for records. If the caller has lost a right meanwhile, the next poll gets them.
     pub(crate) async fn run(
         &self,
-        here: Here<'_, ToSession>,
+        here: &Here<'_, ToSession>,
         writer: Arc<dyn ResponseWriter>,
         max_records: NonZeroU32,
     ) -> Result<PollResponse, Problem> {

@@ -1,10 +1,12 @@
-//! Follows topics without a session: `GET /api/topics/{topic}/stream`.
+//! Reads topics without a session: `GET /api/topics/{topic}/stream` and `…/records`.
 //!
 //! ```text
 //! query.rs   parses where the stream begins, and what it has
 //! topic.rs   opens the stream, and writes its events
+//! page.rs    returns a page of records instead
 //! ```
 
+mod page;
 mod query;
 mod topic;
 
@@ -13,5 +15,5 @@ use crate::prelude::*;
 pub(crate) static API: ApiDefinition = ApiDefinition::new(
     &[PortKind::Client, PortKind::Admin],
     "streams",
-    &[&topic::STREAM],
+    &[&topic::STREAM, &page::PAGE],
 );

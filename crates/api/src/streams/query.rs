@@ -47,7 +47,11 @@ impl Input for StreamRequest {
             (None, None, Some(LogTime::Earliest)) => Start::Beginning,
             (None, None, Some(LogTime::At(time))) => Start::Time(time),
         };
-        let [key, value] = [query.key_format, query.value_format].map(|format| Some(format?.0));
+        let format = requested_format(
+            request,
+            [query.key_format, query.value_format],
+            query.as_text,
+        );
         let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
         let protobuf = query.protobuf_names.with_defaults(defaults);
         Ok(Self(StreamSpec {
@@ -56,7 +60,7 @@ impl Input for StreamRequest {
             offsets: query.offsets.map(|offsets| offsets.0).unwrap_or_default(),
             stops_at_end: query.until.is_some(),
             filter,
-            format: MessageFormat::new(key, value).with(protobuf),
+            format: format.with(protobuf),
             headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
             identity: caller.kafka_identity(),
             principal: caller.sharing_principal().cloned(),
@@ -65,6 +69,20 @@ impl Input for StreamRequest {
 
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights::reading(&self.0.selection.topics, &self.0.filter)
+    }
+}
+
+/// Returns the format that the parameters `key_format`, `value_format` and `as_text` select.
+pub(super) fn requested_format(
+    request: &RequestContext,
+    formats: [Option<ApiFormat>; 2],
+    as_text: Option<Flag>,
+) -> MessageFormat {
+    let [key, value] = formats.map(|format| Some(format?.0));
+    if as_text.is_some_and(|flag| flag.0) {
+        MessageFormat::text(key, value, request.state().kafka.has_schema_registry())
+    } else {
+        MessageFormat::new(key, value)
     }
 }
 

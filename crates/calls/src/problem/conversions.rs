@@ -106,6 +106,10 @@ impl From<sluice_streams::Error> for Problem {
                 "partitions",
                 "must select fewer partitions: the cursor would not fit into the header of a request",
             ),
+            Error::TopicRecreated => invalid_field(
+                "after",
+                "is from an earlier topic with this name: the topic was deleted and created again",
+            ),
         }
     }
 }

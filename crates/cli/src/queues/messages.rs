@@ -126,6 +126,8 @@ impl Partial for CancelResult {
 pub(super) async fn search(queue: &Queue<'_>, args: &SearchArgs) -> Result<(), Failure> {
     let query = |page: Page| {
         selecting!(args.selector, MessagesQuery<PartitionInQuery, OffsetInQuery> {
+            as_text: None,
+            headers_format: None,
             state: args.state,
             limit: page.limit,
             after: page.after,

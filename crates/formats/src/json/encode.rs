@@ -137,18 +137,24 @@ impl PayloadWriter<'_> {
             out.extend_from_slice(b"null");
             return Ok(None);
         };
+        let is_text = self.format.is_text;
         match format {
+            Some(Format::Json) | None if is_text => write_text(out, bytes)?,
             Some(Format::String) => write_text(out, bytes)?,
             Some(Format::Json) => write_json(out, bytes)?,
             Some(Format::Binary) => write_base64(out, bytes),
             None => write_json_or_text(out, bytes)?,
             Some(format) => match Framed::of(part, bytes, headers)? {
                 Some(framed) => {
-                    return self
-                        .schemas
-                        .write(out, framed, format, self.format)
-                        .map(Some);
+                    let start = out.len();
+                    let schema = self.schemas.write(out, framed, format, self.format)?;
+                    if is_text && work::allocate(out.len() - start).is_ok() {
+                        let json = out.split_off(start);
+                        write_text(out, &json)?;
+                    }
+                    return Ok(Some(schema));
                 }
+                None if format == Format::Auto && is_text => write_text(out, bytes)?,
                 None if format == Format::Auto => write_json_or_text(out, bytes)?,
                 None => return Err("has no schema id".into()),
             },

@@ -191,6 +191,13 @@ impl Reply {
         }
     }
 
+    /// Puts the body between the start and the end of a document, without copying it.
+    pub fn within(mut self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
+        let parts = [start.into(), self.body.into_bytes(), end.into()];
+        self.body = parts.into_iter().collect();
+        self
+    }
+
     /// Creates a response with status 204.
     pub fn no_content() -> Self {
         Self::default().with_status(StatusCode::NO_CONTENT)

@@ -61,5 +61,5 @@ pub use offset_lookup::{LogBounds, SeekTarget, require_all};
 pub(crate) use offset_lookup::{offset_list, partition_list};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;
-pub(crate) use reader::{OffsetRange, PartitionReader, ReadEvent};
+pub(crate) use reader::{OffsetRange, POLL_TIMEOUT, PartitionReader, ReadEvent};
 pub use topic_ids::TopicIdCache;

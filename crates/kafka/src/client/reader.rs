@@ -19,7 +19,7 @@ use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient,
 use crate::{Config, Error};
 
 /// How long one poll takes. After each poll, the reader checks whether the caller still waits.
-const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The properties in which this client differs from sessions.
 const READER_PROPERTIES: &[(&str, &str)] = &[
@@ -118,6 +118,18 @@ impl PartitionReader {
     /// As [`assign`](Self::assign), for several topics.
     pub(crate) fn assign_all(&self, positions: &Offsets) -> Result<(), Error> {
         self.assign_list(&offset_list(positions)?)
+    }
+
+    /// Stops reading these partitions, and drops their fetched records.
+    pub(crate) fn unassign(&self, topic: &TopicName, partitions: &[i32]) -> Result<(), Error> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let mut list = TopicPartitionList::new();
+        for partition in partitions {
+            list.add_partition(topic.as_str(), *partition);
+        }
+        Ok(self.parts.consumer.incremental_unassign(&list)?)
     }
 
     fn assign_list(&self, list: &TopicPartitionList) -> Result<(), Error> {

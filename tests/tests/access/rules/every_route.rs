@@ -102,9 +102,10 @@ pub(super) async fn call_of(
         ("GET", "/api/writers/{writer}") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/{id}/transaction") => (Owner, 200, json!({"records": []})),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
-        ("GET", "/messages/{topic}" | "/api/topics/{topic}/stream") => {
-            (WithRights, 200, json!(null))
-        }
+        (
+            "GET",
+            "/messages/{topic}" | "/api/topics/{topic}/stream" | "/api/topics/{topic}/records",
+        ) => (WithRights, 200, json!(null)),
         // The node has no schema registry.
         ("GET", "/api/schemas") => (WithRights, 422, json!(null)),
         ("POST", "/api/schemas") => {
@@ -188,6 +189,7 @@ pub(super) async fn call_of(
             | "/api/cluster"
             | "/api/groups"
             | "/api/groups/{group}"
+            | "/api/groups/{group}/lag"
             | "/api/events"
             | "/api/events/stream"
             | "/api/streams"
@@ -216,7 +218,7 @@ pub(super) async fn call_of(
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
     let group = unique("billing-group");
-    if (method, path) == ("DELETE", "/api/groups/{group}") {
+    if (method, path) == ("DELETE", "/api/groups/{group}") || path.ends_with("/lag") {
         let kafka = node.kafka().await;
         kafka.commit(&group, topic, [(0, 1)]).await.unwrap();
     }
@@ -286,7 +288,7 @@ pub(super) fn access_on_client_port(template: &str) -> Access {
         | "/api/alerts"
         | "/api/backlog"
         | "/api/queues/{queue}/workers" => Access::OwnList,
-        "/api/groups/{group}" => Access::WithRights,
+        "/api/groups/{group}" | "/api/groups/{group}/lag" => Access::WithRights,
         "/api/consumers/{id}/details" | "/api/consumers/{id}/end" => Access::Team,
         _ => panic!("{template} is for operators, and must not be on the client port"),
     }
@@ -654,6 +656,7 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     let expected = [
         "/api/consumers/{id}/consume",
         "/api/consumers/{id}/stream",
+        "/api/topics/{topic}/records",
         "/api/topics/{topic}/stream",
         "/messages/{topic}",
     ];

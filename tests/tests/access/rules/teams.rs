@@ -255,3 +255,78 @@ async fn the_client_port_has_no_console_by_default() {
     let page = page.call(Method::GET, "/console", ()).await;
     page.expect_problem(404, "route_not_found");
 }
+
+/// Returns the path and the field that the `ScaledObject` in the guide gives to KEDA.
+fn keda_trigger() -> (&'static str, &'static str) {
+    let guide = include_str!("../../../../docs/guides/consume.md");
+    let setting = |name: &str| {
+        let mut lines = guide.lines();
+        lines
+            .find_map(|line| line.trim().strip_prefix(name))
+            .expect(name)
+    };
+    (
+        setting("url: http://sluice.sluice.svc"),
+        setting("valueLocation: "),
+    )
+}
+
+#[tokio::test]
+async fn keda_reads_the_lag_of_a_group_from_before_its_first_commit_down_to_zero() {
+    let kafka = TestKafka::shared().await;
+    let access = access_file();
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
+    let app = access.client("app", &node.client());
+    let topic = create_topic("billing", 5).await;
+    let secret = create_topic("secret", 5).await;
+    let group = unique("billing-group");
+    let (path, field) = keda_trigger();
+    let path = path.replace("billing", &group).replace("orders", &topic);
+    let lag = async |path: &str| app.call(Method::GET, path, ()).await.expect(200)[field].clone();
+    let without_topics = format!("/api/groups/{group}/lag");
+
+    assert_eq!(lag(&path).await, 5);
+    let unknown = app.call(Method::GET, &without_topics, ()).await;
+    unknown.expect_problem(404, "group_not_found");
+
+    kafka.commit(&group, &topic, [(0, 2)]).await.unwrap();
+    kafka.commit(&group, &secret, [(0, 1)]).await.unwrap();
+    assert_eq!(
+        lag(&without_topics).await,
+        3,
+        "a hidden topic must not count"
+    );
+    kafka.delete_records(&topic, 0, 4).await.unwrap();
+    assert_eq!(lag(&path).await, 1, "deleted records must not count");
+
+    let record = [sluice_tests::kafka::TestRecord::value("1").partition(0)];
+    kafka
+        .produce_in_transaction(&topic, record, true)
+        .await
+        .unwrap();
+    kafka.commit(&group, &topic, [(0, 6)]).await.unwrap();
+    eventually(DEADLINE, "the marker is written", async || {
+        kafka.end_offsets(&topic).await.unwrap()[&0] == 7
+    })
+    .await;
+    assert_eq!(
+        lag(&path).await,
+        0,
+        "the marker of a transaction must not count"
+    );
+
+    for (query, status, code) in [
+        (&*secret, 403, "access_denied"),
+        ("billing.missing", 404, "topic_not_found"),
+        ("a,,b", 422, "invalid_field"),
+    ] {
+        let path = format!("{without_topics}?topics={query}");
+        app.call(Method::GET, &path, ())
+            .await
+            .expect_problem(status, code);
+    }
+}

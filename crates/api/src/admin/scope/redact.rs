@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use sluice_api_types::admin::{
     Alert, AlertKind, AlertList, BacklogCurve, BacklogSample, Cause, ClientRequests, ConsumerList,
-    Diagnosis, Event, EventKind, EventList, GroupDescription, GroupList, GroupMember,
+    Diagnosis, Event, EventKind, EventList, GroupDescription, GroupLag, GroupList, GroupMember,
     GroupPartition, InspectedConsumer, ListedConsumer, ListedGroup, LiveSession, NativeGroups,
     SessionPartition,
 };
@@ -269,6 +269,16 @@ impl Redact for NativeGroups {
             group_ids: _,
             total: _,
             error: _,
+        } = self;
+    }
+}
+
+impl Redact for GroupLag {
+    fn redact(&mut self) {
+        let Self {
+            group_id: _,
+            topics: _,
+            lag_records: _,
         } = self;
     }
 }

@@ -1,0 +1,65 @@
+//! Tells a job when it can end. An empty poll does not: another member can hold partitions with records, for
+//! example the session of a run that was killed.
+
+use bytes::Bytes;
+use sluice_actors::{PollResponse, SnapshotState};
+use sluice_kafka::admin::Admin;
+use sluice_kafka::{Error, LagRequest};
+use sluice_types::{AssignmentMode, OffsetReset};
+
+use super::ToSession;
+use crate::prelude::*;
+
+/// Adds the member `caught_up` to the response of a poll.
+pub(super) async fn add_caught_up(
+    here: &Here<'_, ToSession>,
+    response: &mut PollResponse,
+) -> Result<(), Problem> {
+    // A client that ends on `true` must not hold records that it has not committed.
+    let caught_up = response.record_count == 0 && is_caught_up(here).await?;
+    if let Some(first) = response.body.first_mut() {
+        *first = first.slice(1..);
+    }
+    let start = format!("{{\"caught_up\":{caught_up},");
+    response.body.insert(0, Bytes::from(start));
+    Ok(())
+}
+
+async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
+    let deadline = here.call.times.step_deadline(RequestStep::CheckCaughtUp);
+    let session = here.target.handle().snapshot(deadline).await?;
+    if session.state != SnapshotState::Running {
+        return Ok(false);
+    }
+    let spec = session.spec;
+    let (topics, counts_uncommitted) = match session.mode {
+        AssignmentMode::Subscribed => (spec.topics, spec.auto_offset_reset != OffsetReset::Latest),
+        // The other partitions may be of no interest to the group.
+        AssignmentMode::Assigned { partitions, .. } => {
+            (partitions.topics().keys().cloned().collect(), false)
+        }
+    };
+    let request = LagRequest {
+        group: spec.group_id,
+        topics,
+        positions: session.positions,
+        counts_uncommitted,
+    };
+    let caller = here.call.caller();
+    let admin = Admin {
+        kafka: &here.node.kafka,
+        identity: caller.kafka_identity(),
+        deadline,
+    };
+    match here.node.guarded.group_lag(caller, &admin, request).await {
+        Ok(lag) => Ok(lag == 0),
+        // The next poll asks again.
+        Err(
+            Error::KafkaTimeout
+            | Error::KafkaUnavailable(_)
+            | Error::LimitReached(_)
+            | Error::TopicNotFound(_),
+        ) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}

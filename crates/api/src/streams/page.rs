@@ -1,0 +1,131 @@
+//! Handles `GET /api/topics/{topic}/records`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sluice_api_types::pages::{RecordPage, RecordsQuery};
+use sluice_formats::{HeadersFormat, write_string};
+use sluice_kafka::TimeRange;
+use sluice_streams::{Cursor, Page, PageSpec, Selection, Start, StreamSpec};
+
+use super::query::requested_format;
+use crate::gaps::write_gaps;
+use crate::prelude::*;
+
+operation! {
+    /// Returns a page of the records of a topic, from an offset or a time.
+    ///
+    /// It needs no group and no session. The page has the earliest records of all partitions, the same on
+    /// every call. Those of one partition are in the order of their offsets, even if their timestamps are
+    /// not. With `until`, a partition ends after 1,000 later records in a row. Records of open or aborted
+    /// transactions are left out.
+    ///
+    /// A page ends early at 16 MiB, or after a search of 5 s. Repeat the request with its `cursor` as
+    /// `after` while `has_more` is `true`.
+    PAGE: GET "/api/topics/{topic}/records" => serve_here(read_page),
+    effect: Read,
+    audit: Messages,
+    errors: &[KAFKA_ERRORS, &[
+        TopicNotFound, PartitionNotFound, OffsetOutOfRange, PartitionUnavailable,
+        SchemaRegistryNotConfigured, SchemaRegistryUnavailable,
+    ]],
+    query: RecordsQuery,
+    openapi: {
+        operation_id = "read_records",
+        params(("topic" = ApiTopicName, Path, description = "The topic"), FilterParameters),
+        responses((status = 200, description = "The page", body = RecordPage)),
+    }
+}
+
+struct ReadPage {
+    topic: TopicName,
+    spec: PageSpec,
+}
+
+impl Input for ReadPage {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let topic = request.path_topic()?;
+        let (query, errors) = request.query();
+        let (mut fields, filter) = Fields::<RecordsQuery>::from_query_with_filter(query, errors);
+        if fields.has("offset") && !fields.has("partition") {
+            fields.add_error("partition", "is required together with offset");
+        }
+        let query = fields.parse()?;
+        let times = TimeRange {
+            from: query.from.and_then(|from| from.0),
+            until: query.until.and_then(|until| until.0),
+        };
+        if let (Some(from), Some(until)) = (times.from, times.until)
+            && until < from
+        {
+            return Err(invalid_field("until", "must not be before from"));
+        }
+        let partition = query.partition.map(|it| it.0.get() as usize);
+        let offset = query.offset.map(|it| it.0);
+        let selection = Selection {
+            topics: BTreeSet::from([topic.clone()]),
+            partitions: partition.map(|it| BTreeSet::from([it])),
+        };
+        // The embedded broker cannot look a time up. The page skips its earlier records.
+        let has_index = !request.state().kafka.config.has_embedded_broker;
+        let start = match (query.after, times.from) {
+            (Some(after), _) => {
+                Start::After(Cursor::parse(&after.0, &selection).ok_or_else(bad_cursor)?)
+            }
+            (None, Some(from)) if has_index => Start::Time(from),
+            (None, _) => Start::Beginning,
+        };
+        let format = requested_format(
+            request,
+            [query.key_format, query.value_format],
+            query.as_text,
+        );
+        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
+        let protobuf = query.protobuf_names.with_defaults(defaults);
+        let caller = request.caller();
+        let stream = StreamSpec {
+            selection,
+            start,
+            offsets: partition.zip(offset).into_iter().collect(),
+            stops_at_end: true,
+            filter: Arc::new(caller.read_filter(filter, std::slice::from_ref(&topic))),
+            format: format.with(protobuf),
+            headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
+            identity: caller.kafka_identity(),
+            principal: caller.sharing_principal().cloned(),
+        };
+        let spec = PageSpec {
+            stream,
+            times,
+            max_records: query.max_records.0.0,
+        };
+        Ok(Self { topic, spec })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::reading([&self.topic], &self.spec.stream.filter)
+    }
+}
+
+fn bad_cursor() -> Problem {
+    let message = "has a cursor that is damaged, or is not from the same topic and partition";
+    invalid_field("after", message)
+}
+
+async fn read_page(request: &RequestContext, input: ReadPage) -> Result<Reply, Problem> {
+    let streams = request.topic_streams(&input.required_rights())?;
+    let deadline = request.times().work_deadline;
+    let page = streams.read_page(&input.spec, deadline).await?;
+    let end = end_of(&page);
+    Ok(Reply::from_tail_records(page.records).within("{\"records\":", end))
+}
+
+/// Returns what follows the records in the response.
+fn end_of(page: &Page) -> Vec<u8> {
+    let mut end = Vec::from(b",\"cursor\":");
+    write_string(&mut end, &page.cursor);
+    end.extend_from_slice(format!(",\"has_more\":{}", page.has_more).as_bytes());
+    write_gaps(&mut end, &page.gaps);
+    end.push(b'}');
+    end
+}

@@ -22,6 +22,8 @@ from ._types import (
     ConsumeOptions,
     Message,
     Output,
+    Page,
+    PageOptions,
     ProduceOptions,
     Record,
     StreamOptions,
@@ -31,6 +33,8 @@ from ._types import (
     Writable,
     WriteFormats,
     Written,
+    checked,
+    decode,
 )
 from ._worker import Worker
 
@@ -227,6 +231,16 @@ class AsyncClient:
         }
         response = await self._http.call("POST", f"/api/queues/{quote(queue, safe='')}/cancel", body)
         return cast(Cancelled, response["result"])
+
+    async def read_page(self, topic: str, **options: Unpack[PageOptions]) -> Page:
+        """Returns the earliest records from an offset or a time, without a group."""
+        query = {"value_format": "json", **checked(options, PageOptions)}
+        if "start" in query:
+            query["from"] = query.pop("start")
+        path = f"/api/topics/{quote(topic, safe='')}/records"
+        response = await self._http.call("GET", path, query=query, is_bulk_read=True)
+        records = [decode(Record, record, query) for record in response["records"]]
+        return Page(records, response["cursor"], response["has_more"], response.get("gaps", []))
 
     async def stream(
         self, topics: str | Sequence[str], **options: Unpack[StreamOptions]

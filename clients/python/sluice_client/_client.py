@@ -26,6 +26,8 @@ from ._types import (
     ConsumeOptions,
     Message,
     Output,
+    Page,
+    PageOptions,
     ProduceOptions,
     Record,
     StreamOptions,
@@ -193,6 +195,10 @@ class Client:
     def cancel(self, queue: str, topic: str, written: Written) -> Cancelled:
         """Cancels a message that `produce` has written. See `AsyncClient.cancel`."""
         return self._run(self._client.cancel, queue, topic, written)
+
+    def read_page(self, topic: str, **options: Unpack[PageOptions]) -> Page:
+        """Returns the earliest records from an offset or a time. See `AsyncClient.read_page`."""
+        return self._run(partial(self._client.read_page, topic, **options))
 
     def stream(
         self, topics: str | Sequence[str], **options: Unpack[StreamOptions]

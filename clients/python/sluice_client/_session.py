@@ -32,6 +32,8 @@ from ._types import (
 
 # Seconds between two commits during slow work.
 COMMIT_INTERVAL = 5.0
+# With `until`, how long a poll waits before the node checks whether the group has caught up.
+CAUGHT_UP_CHECK_MS = 500
 
 
 class Session:
@@ -50,6 +52,11 @@ class Session:
             "max_records": spec.pop("max_records", 500),
             "max_bytes_total": spec.pop("max_bytes_total", None),
         }
+        if (until := spec.pop("until", None)) == "caught_up":
+            self._poll |= {"check_caught_up": True, "timeout_ms": CAUGHT_UP_CHECK_MS}
+        elif until is not None:
+            raise ValueError(f'until must be "caught_up", not {until!r}')
+        self._was_caught_up = False
         self._spec: Json = spec | {"group_id": group} | subscription_fields(topics)
         self._path = "/api/consumers/" + quote(spec["consumer_id"], safe="")
         self._cursor: str | None = None
@@ -150,6 +157,11 @@ class Session:
         response = await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
         for gap in response.get("gaps", []) if response else []:
             log.warning("Kafka has deleted records that the group had not read: %s", gap)
+        # The second poll has committed the cursor of the first, which can have passed filtered records.
+        is_caught_up = bool(response and response.get("caught_up"))
+        if is_caught_up and self._was_caught_up:
+            self._stop.set()
+        self._was_caught_up = is_caught_up
         return response
 
     async def _advance(self, action: str, body: Json | bytes, **options: Any) -> Json | None:

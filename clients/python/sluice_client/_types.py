@@ -109,6 +109,19 @@ class StreamRecord(Record):
     """A stream with this as `after` continues behind the record."""
 
 
+@dataclass(frozen=True)
+class Page:
+    """The earliest records of a topic from an offset or a time."""
+
+    records: list[Record]
+    cursor: str
+    """Pass it as `after` for the next page, with the same other options."""
+    has_more: bool
+    """Whether another page may have records now, even if this one is short or empty."""
+    gaps: list[Json]
+    """Offsets at which the page would have begun, but whose records Kafka has deleted."""
+
+
 def fake_message(value: Any = None, *, is_aborted: bool = False, **fields: Any) -> Message:
     """Returns a message, which is also a record, for the test of a handler. `fields` replace the defaults."""
     defaults: Json = {"topic": "test", "partition": 0, "offset": 0, "timestamp": 0, "key": None, "headers": {}}
@@ -208,6 +221,8 @@ class ConsumeOptions(ReadFormats, total=False):
     client_id: str
     max_records: int
     max_bytes_total: int
+    until: Literal["caught_up"]
+    """Returns when the group has processed all records of its topics, also those that other members hold."""
 
 
 class WorkOptions(ReadFormats, total=False):
@@ -243,6 +258,23 @@ class StreamOptions(ReadFormats, total=False):
     value: str | Sequence[str]
     on_gap: Callable[[Json], object]
     """Gets the events `gap` and `recreated`: Kafka no longer has some records. By default they are logged."""
+
+
+class PageOptions(ReadFormats, total=False):
+    partition: int
+    offset: int
+    """Where the first page begins in `partition`."""
+    start: str | int
+    """The parameter `from`: `earliest` (the default), or a time."""
+    until: str | int
+    """The first time after the records."""
+    after: str | None
+    max_records: int
+    """By default 100."""
+    key: str | Sequence[str]
+    key_prefix: str | Sequence[str]
+    header: str | Sequence[str]
+    value: str | Sequence[str]
 
 
 class SluiceError(Exception):

@@ -222,3 +222,24 @@ def test_a_consumer_logs_the_records_that_kafka_has_deleted(caplog):
     with Client(transport=httpx.MockTransport(respond)) as client:
         client.consume("orders", lambda _: client.stop(), group="billing")
     assert caplog.text.count(str(gap)) == 1
+
+
+def test_a_job_ends_when_its_group_has_caught_up_and_commits_what_it_has_skipped(node, topic):
+    node.write(topic, [{"n": 1}, {"n": 1}, {"n": 2}])
+    options = {"group": topic, "auto_offset_reset": "earliest", "until": "caught_up"}
+    with Client(node.url) as client:
+        assert [record.offset for record in client.records(topic, filter={"value": {"/n": "1"}}, **options)] == [0, 1]
+        node.write(topic, [{"n": 3}])
+        assert [record.offset for record in client.records(topic, **options)] == [3]
+        with pytest.raises(ValueError, match='until must be "caught_up"'):
+            client.consume(topic, print, group=topic, until="empty")
+
+
+def test_pages_continue_at_their_cursor(node, topic):
+    node.write(topic, range(4))
+    options = {"partition": 0, "offset": 1, "start": "earliest", "max_records": 2}
+    with Client(node.url) as client:
+        first = client.read_page(topic, **options)
+        second = client.read_page(topic, after=first.cursor, **options)
+    pages = [([record.value for record in page.records], page.has_more) for page in (first, second)]
+    assert pages == [([1, 2], True), ([3], False)]

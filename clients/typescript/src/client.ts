@@ -2,7 +2,7 @@ import { GENERATOR_HANDLER } from "./errors.js";
 import { Http } from "./http.js";
 import * as rules from "./options.js";
 import { Producer } from "./producer.js";
-import { placeOf } from "./records.js";
+import { decode, placeOf } from "./records.js";
 import { setTimeout } from "./runtime.js";
 import { Session } from "./session.js";
 import { Stop, setBySignals } from "./stop.js";
@@ -16,6 +16,8 @@ import type {
   Message,
   NewRecord,
   Output,
+  Page,
+  PageOptions,
   ProduceOptions,
   StreamOptions,
   StreamRecord,
@@ -189,6 +191,16 @@ export class Client {
   async cancel(queue: string, topic: string, written: Written): Promise<"cancelled" | "in_flight" | "dead" | "ended"> {
     const body = { topic, partition: written.partition, offset: written.offset, timestamp: written.timestamp };
     return (await this.http.call("POST", `/api/queues/${encodeURIComponent(queue)}/cancel`, { body })).result;
+  }
+
+  /** Returns the earliest records from an offset or a time, without a group. */
+  async readPage<Value = Json>(topic: string, options: PageOptions = {}): Promise<Page<Value>> {
+    rules.check(options, rules.PAGE);
+    const { signal, value_format = "json", ...others } = options;
+    const request = { query: { ...others, value_format }, signal, isBulkRead: true };
+    const page = await this.http.call("GET", `/api/topics/${encodeURIComponent(topic)}/records`, request);
+    const records = page.records.map((record: unknown) => decode(record, options));
+    return { records, cursor: page.cursor, has_more: page.has_more, gaps: page.gaps ?? [] };
   }
 
   /** Yields all records of topics, without a group. After a failure, it continues behind the last one. */

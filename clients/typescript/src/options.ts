@@ -50,6 +50,7 @@ export const CONSUME: Rules<types.ConsumeOptions> = {
   client_id: ANY,
   max_records: { min: 1, max: 10_000 },
   max_bytes_total: ANY,
+  until: ["caught_up"],
 };
 export const TRANSFORM: Rules<types.TransformOptions> = { ...CONSUME, output: ANY, dead_letter_topic: ANY };
 export const WORK: Rules<types.WorkOptions> = {
@@ -76,6 +77,19 @@ export const STREAM: Rules<types.StreamOptions> = {
   header: ANY,
   value: ANY,
   on_gap: ANY,
+};
+export const PAGE: Rules<types.PageOptions> = {
+  ...READ,
+  partition: ANY,
+  offset: ANY,
+  from: ANY,
+  until: ANY,
+  after: ANY,
+  max_records: ANY,
+  key: ANY,
+  key_prefix: ANY,
+  header: ANY,
+  value: ANY,
 };
 
 export function check(options: object, rules: { [name: string]: Rule }): void {

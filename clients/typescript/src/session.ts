@@ -8,6 +8,8 @@ import type { ConsumeOptions, Json, KafkaRecord, Subscription } from "./types.js
 
 /** The time between two commits during slow work. */
 const COMMIT_INTERVAL_MS = 5_000;
+/** With `until`, how long a poll waits before the node checks whether the group has caught up. */
+const CAUGHT_UP_CHECK_MS = 500;
 
 /** A member of a consumer group. */
 export class Session {
@@ -24,6 +26,7 @@ export class Session {
   private readonly processed = new Map<string, Place>();
   private committing?: Promise<Json>;
   private mayExist = false;
+  private wasCaughtUp = false;
 
   constructor(
     http: Http,
@@ -32,14 +35,15 @@ export class Session {
     protected readonly options: ConsumeOptions,
   ) {
     this.http = http.forSession();
-    const { group, signal, max_records = 500, max_bytes_total, ...others } = options;
+    const { group, signal, max_records = 500, max_bytes_total, until, ...others } = options;
     // With an id, subscribe can be repeated.
     const { consumer_id = defaultId(), value_format = "json" } = others;
     this.spec = { ...others, consumer_id, value_format, group_id: group, ...subscriptionFields(topics) };
     this.path = `/api/consumers/${encodeURIComponent(consumer_id)}`;
     this.pollTimeout = http.pollTimeout(options.session_timeout_ms ?? 30_000);
-    const timeout_ms = pollWait(this.pollTimeout);
-    this.pollBody = { commit: true, timeout_ms, max_records, max_bytes_total, after: this.cursor };
+    const timeout_ms = until ? CAUGHT_UP_CHECK_MS : pollWait(this.pollTimeout);
+    const check_caught_up = until && true;
+    this.pollBody = { commit: true, timeout_ms, max_records, max_bytes_total, check_caught_up, after: this.cursor };
   }
 
   /** Commits the earlier records, and yields the next ones, until the stop. Then it leaves the group. */
@@ -109,6 +113,9 @@ export class Session {
     const request = { body: this.pollBody, signal, timeout: this.pollTimeout, isBulkRead: true };
     const response = await this.advance("consume", request);
     for (const gap of response?.gaps ?? []) this.http.log("Kafka has deleted records that the group had not read", gap);
+    // The second poll has committed the cursor of the first, which can have passed filtered records.
+    if (response?.caught_up && this.wasCaughtUp) this.stop.set();
+    this.wasCaughtUp = Boolean(response?.caught_up);
     return response;
   }
 

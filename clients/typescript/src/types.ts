@@ -163,6 +163,8 @@ export interface ConsumeOptions extends ReadOptions {
   client_id?: string;
   max_records?: number;
   max_bytes_total?: number;
+  /** Returns when the group has processed all records of its topics, also those that other members hold. */
+  until?: "caught_up";
 }
 
 export interface TransformOptions extends ConsumeOptions {
@@ -204,4 +206,34 @@ export interface StreamOptions extends ReadOptions {
   value?: string | string[];
   /** Gets the events `gap` and `recreated`: Kafka no longer has some records. By default they are logged. */
   on_gap?: (event: { event: "gap" | "recreated"; topic: string }) => void;
+}
+
+export interface PageOptions extends ReadOptions {
+  partition?: number;
+  /** Where the first page begins in `partition`. */
+  offset?: number;
+  /** `earliest` (the default), or a time. */
+  from?: string | number;
+  /** The first time after the records. */
+  until?: string | number;
+  after?: string;
+  /** By default 100. */
+  max_records?: number;
+  key?: string | string[];
+  key_prefix?: string | string[];
+  header?: string | string[];
+  value?: string | string[];
+  /** Ends the call, which then throws the signal's reason. */
+  signal?: AbortSignal;
+}
+
+/** The earliest records of a topic from an offset or a time. */
+export interface Page<Value = Json> {
+  records: KafkaRecord<Value>[];
+  /** Pass it as `after` for the next page, with the same other options. */
+  cursor: string;
+  /** Whether another page may have records now, even if this one is short or empty. */
+  has_more: boolean;
+  /** Offsets at which the page would have begun, but whose records Kafka has deleted. */
+  gaps: { topic: string; partition: number; from: number; to: number }[];
 }

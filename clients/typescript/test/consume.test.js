@@ -87,3 +87,26 @@ test("a RegExp is refused with advice", async (t) => {
   const consuming = new Spy(t).client.consume(/orders-/, () => {}, { group: "billing" });
   await assert.rejects(consuming, { name: "TypeError", message: /pattern: "orders-/ });
 });
+
+test("a job ends when its group has caught up", async (t) => {
+  const topic = await newTopic([1, 2]);
+  const output = await newTopic();
+  const { client } = new Spy(t);
+  const options = { group: topic, auto_offset_reset: "earliest", until: "caught_up" };
+  await client.transform(topic, ({ value }) => ({ topic: output, value }), options);
+  await client.produce(topic, { value: 3 });
+  const values = [];
+  await client.consume(topic, ({ value }) => values.push(value), options);
+  assert.deepEqual(values, [3]);
+  const { records } = await client.readPage(output);
+  assert.deepEqual(records.map((record) => record.value).sort(), [1, 2]);
+});
+
+test("pages continue at their cursor", async (t) => {
+  const topic = await newTopic(range(3));
+  const { client } = new Spy(t);
+  const first = await client.readPage(topic, { max_records: 2 });
+  const second = await client.readPage(topic, { max_records: 2, after: first.cursor });
+  assert.deepEqual([first.has_more, second.has_more], [true, false]);
+  assert.deepEqual([...first.records, ...second.records].map((record) => record.value).sort(), range(3));
+});

@@ -50,6 +50,8 @@ const FILES: &[(&str, &str)] = files![
     "preact.js",
     "queue.js",
     "queues.js",
+    "reading.js",
+    "record.js",
     "repair.js",
     "replays.js",
     "runbook.js",
@@ -59,9 +61,11 @@ const FILES: &[(&str, &str)] = files![
     "streams.js",
     "style.css",
     "team.js",
+    "topic-records.js",
     "topic-settings.js",
     "topics.js",
     "usage.js",
+    "write-record.js",
     "alerts.js"
 ];
 

@@ -34,6 +34,9 @@ export const isTeam = () => user.me?.port === 'client_port';
 /** `isProblem` says whether the error is a response from Sluice. */
 const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });
 
+/** A string is JSON already. It is sent as it is. */
+const bodyText = body => (typeof body === 'string' ? body : JSON.stringify(body));
+
 /**
  * Sends a request and returns the response. Throws a `Failure` unless it has succeeded.
  * @param {string} path
@@ -43,7 +46,7 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   const headers = { accept };
   if (authorization()) headers.authorization = authorization();
   if (body) headers['content-type'] = 'application/json';
-  const options = { method, headers, signal, credentials: user.credentials, body: body && JSON.stringify(body) };
+  const options = { method, headers, signal, credentials: user.credentials, body: body && bodyText(body) };
   const response = await fetch(path, options).catch(() => {
     throw failure(method === 'GET' ? 'The node is not responding.' : 'The node did not respond. Check whether the action took effect before you try again.');
   });
@@ -56,18 +59,9 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   throw error;
 }
 
-/** Parses JSON. Numbers stay as they are written, such as 12.50, where the browser can do that. */
-export const parseRecords = text =>
-  JSON.parse(text, (_, value, context) =>
-    typeof value === 'number' && JSON.rawJSON && String(value) !== context.source ? JSON.rawJSON(context.source) : value,
-  );
-
-export async function get(path, parse = JSON.parse) {
+export async function get(path) {
   const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT) });
-  return response
-    .text()
-    .then(parse)
-    .catch(() => Promise.reject(failure('The node sent an incomplete response.')));
+  return response.json().catch(() => Promise.reject(failure('The node sent an incomplete response.')));
 }
 
 /** Sends a request and returns the JSON of its response; `null` if it has none. */
@@ -94,7 +88,7 @@ export function curl(path, { method = 'GET', body } = {}) {
     // With only a user, curl asks for the password.
     user.login ? `--user ${quoted(user.login.name)}` : user.me?.principal && '-H "Authorization: Bearer $SLUICE_API_KEY"',
     quoted(new URL(path, location.href).href),
-    body && `-H 'Content-Type: application/json' -d ${quoted(JSON.stringify(body))}`,
+    body && `-H 'Content-Type: application/json' -d ${quoted(bodyText(body))}`,
   ]
     .filter(Boolean)
     .join(' ');

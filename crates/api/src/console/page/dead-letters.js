@@ -5,8 +5,9 @@ import { Action } from './dialog.js';
 import { keyOf, MessageActions } from './message.js';
 import { ago, Card, count, messageLink, number, recordLink, Table, text } from './parts.js';
 import { html, useEffect } from './preact.js';
+import { useRecordsAt } from './reading.js';
+import { storedPart } from './record.js';
 import { Conditions, Filters, isEmpty, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
-import { fromOffset, MAX_LINE, show, useRecords } from './topics.js';
 
 /** Adds up all pages. Returns `{reasons, other, total, lastAt}`, the most frequent reason first. */
 async function countReasons(path, filter) {
@@ -85,18 +86,6 @@ function Reasons({ queue, filter, chosen }) {
     <//>`;
 }
 
-/** Returns a function that gives the record of a dead letter, once it is read. */
-function useLetterRecords(topic, letters) {
-  const isAt = one => other => one.partition === other.partition && one.offset === other.offset;
-  const parts = [...Map.groupBy(letters, it => it.partition)].map(([partition, newestFirst]) => ({
-    path: fromOffset(topic, partition, newestFirst.at(-1).offset),
-    last: newestFirst[0].offset,
-    keep: record => letters.some(isAt(record)),
-  }));
-  const { data = [] } = useRecords(parts, JSON.stringify(letters));
-  return letter => data.find(isAt(letter));
-}
-
 export function DeadLetters({ queue, query }) {
   const { queue: name, dead_letter_topic: topic } = queue;
   const { kind, after } = query;
@@ -105,8 +94,11 @@ export function DeadLetters({ queue, query }) {
   useEffect(() => () => document.dispatchEvent(new Event('changed')), [queue.dead_letters]);
   const search = useSearch(`api/queues/${name}/dead-letters`, { ...filter, kind, after }, 'dead_letters', SEARCH_INTERVAL);
   const letters = search.data?.entries ?? [];
-  const recordOf = useLetterRecords(topic, letters);
-  const value = letter => recordLink({ ...letter, topic }, html`<code>${text(show(recordOf(letter)?.value ?? null, MAX_LINE))}</code>`);
+  const records = useRecordsAt(topic, letters).data;
+  const value = letter => {
+    const record = records?.find(it => it.partition === letter.partition && it.offset === letter.offset);
+    return recordLink({ ...letter, topic }, text(record && storedPart(record, 'value')));
+  };
   const messageOf = ({ origin, timestamp }) => ({ ...origin, timestamp, actions: ['redrive', 'discard'] });
   const allReasons = kind && html`<button onClick=${() => setQuery({ kind: null })}>Show all errors</button>`;
   return html`

@@ -15,7 +15,7 @@ import { html, useLayoutEffect, useRef, useState } from './preact.js';
  * @property {string} question
  * @property {string} path
  * @property {string} [method]
- * @property {(fields: Record<string, string>) => object} [body] Makes the request's body from the named fields among the children.
+ * @property {(fields: Record<string, string>) => object | string} [body] Makes the request's body from the named fields among the children.
  * @property {(response: any) => string | void} [done] Describes the response, or throws if it is a failure. Without a text, the dialog closes.
  * @property {boolean} [danger]
  * @property {boolean} [isIncomplete] Whether the request cannot be sent yet.

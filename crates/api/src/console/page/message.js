@@ -2,10 +2,11 @@
 
 import { link } from './data.js';
 import { Action } from './dialog.js';
-import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, Table, text, to, words } from './parts.js';
+import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, text, to, words } from './parts.js';
 import { html } from './preact.js';
+import { AS_STORED } from './reading.js';
+import { RecordDetails, storedKey } from './record.js';
 import { parsePosition, SEARCH_INTERVAL, useSearch } from './selector.js';
-import { MAX_TEXT, show } from './topics.js';
 
 /** Only a message that a worker is known to have acknowledged is green. */
 const STATES = {
@@ -30,7 +31,7 @@ export function stateBadge({ state, in_flight_ms, due_at, replay }) {
 
 /** A binary key cannot be typed, so it links to its messages. */
 export const keyOf = (queue, { key, key_base64 }) =>
-  key_base64 ? html`<a href=${link('queues', queue, { tab: 'messages', key_base64 })}>${key_base64} (base64)</a>` : text(key);
+  key_base64 ? html`<a href=${link('queues', queue, { tab: 'messages', key_base64 })}>${key_base64} (base64)</a>` : storedKey(key);
 
 const ACTIONS = {
   run: { label: 'Run now', path: 'messages/run', effect: 'It becomes due immediately.', result: 'The message is due now.' },
@@ -90,21 +91,10 @@ export function MessageActions({ name, message }) {
   });
 }
 
-function Payload({ record }) {
-  if (!record) return html`<${Card} title="Value"><p class="empty">The record cannot be read. Kafka may have deleted it.</p><//>`;
-  const encoding = record.value_encoding && html`<span class="faint">Shown as ${record.value_encoding}</span>`;
-  const headers = record.all_headers?.map(({ key, value }) => [key, value]) ?? Object.entries(record.headers ?? {});
-  return html`
-    <div class="columns">
-      <${Card} title="Value" aside=${encoding}><pre>${show(record.value, MAX_TEXT, 2) ?? 'null'}</pre><//>
-      <${Card} title="Headers">
-        <${Table} rows=${headers} empty="The record has no headers." columns=${[
-          ['Name', ([header]) => html`<code>${header}</code>`, 'prose'],
-          ['Value', ([, value]) => text(show(value, MAX_TEXT)), 'prose'],
-        ]} />
-      <//>
-    </div>`;
-}
+const Payload = ({ record }) => html`
+  <${Card} title="Record">
+    ${record ? html`<${RecordDetails} record=${record} />` : html`<p class="empty">The record cannot be read. Kafka may have deleted it.</p>`}
+  <//>`;
 
 function Details({ name, message }) {
   const { tone, meaning } = STATES[message.state];
@@ -118,7 +108,7 @@ function Details({ name, message }) {
       Record: recordLink(message, position(message)),
       Written: text(message.timestamp && dateTime(message.timestamp)),
       'Last worker': text(message.worker),
-      ...(message.tenant != null && { Tenant: message.tenant }),
+      ...(message.tenant != null && { Tenant: storedKey(message.tenant) }),
       ...(message.due_at != null && { Due: dateTime(message.due_at) }),
       ...(message.in_flight_ms != null && { 'In flight for': duration(message.in_flight_ms) }),
       ...(message.replay && { Replay: message.replay }),
@@ -130,7 +120,7 @@ function Details({ name, message }) {
 
 export function Message({ name, query }) {
   const selector = parsePosition(query.message);
-  const search = useSearch(selector && `api/queues/${name}/messages`, { ...selector, timestamp: query.timestamp }, 'messages', SEARCH_INTERVAL);
+  const search = useSearch(selector && `api/queues/${name}/messages`, { ...selector, timestamp: query.timestamp, ...AS_STORED }, 'messages', SEARCH_INTERVAL);
   if (!selector) return html`<${Notice} tone="plain" title="Enter a position as topic/partition/offset, such as orders/0/17." />`;
   const { entries = [], isIncomplete } = search.data ?? {};
   const missing = isIncomplete ? 'The search is incomplete. Look up this position under Messages to continue it.' : 'There is no message at this position.';

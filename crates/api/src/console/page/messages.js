@@ -4,6 +4,7 @@ import { Dialog, DialogButton } from './dialog.js';
 import { keyOf, MessageActions, stateBadge } from './message.js';
 import { ago, Card, Chip, count, messageLink, number, position, Search, Table, text, words } from './parts.js';
 import { html, useState } from './preact.js';
+import { storedKey } from './record.js';
 import { Conditions, Filters, isEmpty, Preview, parsePosition, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
 
 const STATES = ['waiting', 'blocked', 'delayed', 'in_flight', 'retrying', 'dead', 'acknowledged', 'cancelled', 'discarded'];
@@ -48,7 +49,7 @@ export function Messages({ queue, query }) {
   const columns = [
     ['Message', message => [messageLink(name, message), message.timestamp != null && html`<p class="faint">Written ${ago(message.timestamp)}</p>`]],
     ['Key', message => keyOf(name, message), 'wide cut'],
-    queue.tenant_header && ['Tenant', message => text(message.tenant), 'wide cut'],
+    queue.tenant_header && ['Tenant', message => storedKey(message.tenant), 'wide cut'],
     ['State', stateBadge],
     ['Attempts', message => number(message.delivery_count), 'n wide'],
     ['Worker', message => text(message.worker), 'wide cut'],

@@ -174,8 +174,8 @@ export const fieldValue = input => (input.inputMode === 'numeric' ? plainNumber(
 
 const without = names => Object.fromEntries(names.map(name => [name, null]));
 
-/** A field for the parameter `name` of the URL. Using it removes the parameters in `clears`. */
-export function Search({ query, name = 'search', label, clears = [], inputmode }) {
+/** A field for the parameter `name` of the URL. Using it removes the parameters in `clears`. With `isExact`, outer spaces count. */
+export function Search({ query, name = 'search', label, clears = [], inputmode, isExact }) {
   const [field, timer] = [useRef(), useRef()];
   useEffect(() => {
     if (document.activeElement !== field.current) field.current.value = query[name] ?? '';
@@ -183,7 +183,8 @@ export function Search({ query, name = 'search', label, clears = [], inputmode }
   useEffect(() => () => clearTimeout(timer.current), []);
   const input = () => {
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: fieldValue(field.current).trim() }), 200);
+    const typed = fieldValue(field.current);
+    timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: isExact ? typed : typed.trim() }), 200);
   };
   return html`<input type="search" name=${name} ref=${field} inputmode=${inputmode} placeholder=${label} aria-label=${label} onInput=${input} />`;
 }

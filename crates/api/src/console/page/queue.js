@@ -27,6 +27,7 @@ import {
 } from './parts.js';
 import { html } from './preact.js';
 import { PUSH_STATES, perSecond, queueError, queueState } from './queues.js';
+import { storedKey } from './record.js';
 import { Replays, RunningReplay, StartReplay } from './replays.js';
 
 function PushLimit({ push }) {
@@ -74,7 +75,7 @@ const StuckMessages = ({ queue }) => html`
   <${Card} title="Stuck messages" aside=${html`<span class="faint">Failing or in flight for more than ${duration(queue.alert_after_ms)}</span>`}>
     <${Table} rows=${queue.stuck} columns=${[
       ['Message', it => messageLink(queue.queue, it)],
-      ['Key', it => text(it.key), 'wide cut'],
+      ['Key', it => storedKey(it.key), 'wide cut'],
       ['Stuck for', it => duration(it.stuck_ms), 'n'],
       ['State', it => (it.in_flight ? 'In flight' : 'Retrying'), 'wide'],
       ['Worker', it => text(it.worker), 'wide cut'],
@@ -93,7 +94,7 @@ const exact = label => (/[…\uFFFD\p{Cc}]/u.test(label) ? null : label);
 const BlockedKeys = ({ queue }) => html`
   <${Card} title="Most blocked keys" aside=${html`<span class="faint">${count(queue.blocked, 'message')} blocked in total</span>`}>
     <${Table} rows=${queue.blocked_keys} columns=${[
-      ['Key', it => it.key ?? html`<span class="faint">Hidden</span>`, 'name'],
+      ['Key', it => (it.key == null ? html`<span class="faint">Hidden</span>` : storedKey(it.key)), 'name'],
       ['Blocked', ({ key, blocked }) => countLink(queue.queue, blocked, { key: exact(key), state: 'blocked' }), 'n'],
       ['First message', it => messageLink(queue.queue, it), 'wide'],
       ['State', waitsFor],
@@ -105,7 +106,7 @@ const BlockedKeys = ({ queue }) => html`
 const Tenants = ({ queue }) => html`
   <${Card} title="Tenants with the most waiting messages" aside=${html`<span class="faint">Grouped by the header ${queue.tenant_header}</span>`}>
     <${Table} rows=${queue.tenants} columns=${[
-      ['Tenant', it => it.name ?? html`<span class="faint">None or hidden</span>`, 'name'],
+      ['Tenant', it => (it.name == null ? html`<span class="faint">None or hidden</span>` : storedKey(it.name)), 'name'],
       ['Waiting', ({ name, waiting }) => (exact(name) ? countLink(queue.queue, waiting, { tenant: name }) : number(waiting)), 'n'],
     ]} />
   <//>`;

@@ -5,7 +5,9 @@ import { link, useData, withQuery } from './data.js';
 import { Action, Dialog, DialogButton, FormError } from './dialog.js';
 import { Card, count, Facts, Notice, number, Page, Table, to, useFields, words } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
-import { fromOffset, heldBack, Records, topicPath, useRecords } from './topics.js';
+import { topicPath, usePage } from './reading.js';
+import { Records } from './record.js';
+import { heldBack } from './topics.js';
 
 const MAX_RECORDS = 50;
 
@@ -128,11 +130,10 @@ export function NextRecords({ name, query: { topic, partition } }) {
   const isHere = it => it?.topic === topic && String(it.partition) === partition;
   const isBlamed = record => isHere(blamed) && record.offset === blamed.offset;
   const start = Math.max(at?.committed ?? 0, log?.first_offset ?? 0);
-  const read = useRecords(at ? [{ path: fromOffset(topic, partition, start), max: MAX_RECORDS }] : [], Math.min(log?.end_offset ?? 0, start + MAX_RECORDS));
-  const records = (read.data ?? []).filter(it => it.offset >= start);
+  const read = usePage(topic, at ? { partition, offset: start, max_records: MAX_RECORDS } : null, 5000);
+  const records = read.data?.records ?? [];
   const none = heldBack(log) || (at?.lag_records === 0 ? 'The group has committed all records.' : 'No record after the committed offset can be read.');
   const skip = record =>
-    read.isDone &&
     log &&
     record === records[0] &&
     (!blamed || isBlamed(record)) &&
@@ -149,7 +150,7 @@ export function NextRecords({ name, query: { topic, partition } }) {
     <${Facts} facts=${{ Group: to('groups', name), Partition: [to('topics', topic), ` / ${partition}`], 'Committed offset': number(at?.committed) }} />
     <${Card} title="Next records">
       <${Records} records=${records} actions=${skip} note=${record => isBlamed(record) && 'Fails'} isFirstOpen
-        empty=${at ? (read.error?.message ?? (read.isDone ? none : 'Reading…')) : 'The group does not read this partition.'} />
+        empty=${at ? (read.error?.message ?? (read.data ? none : 'Reading…')) : 'The group does not read this partition.'} />
     <//>
   <//>`;
 }

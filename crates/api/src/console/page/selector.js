@@ -1,9 +1,10 @@
 // Selects the messages of a queue: the filters, the search, and the preview of an action on many.
 
-import { curl, get, parseRecords, sendOnce, setQuery, useData, withQuery } from './data.js';
+import { curl, get, sendOnce, setQuery, useData, withQuery } from './data.js';
 import { FormError } from './dialog.js';
 import { Copy, count, dateTime, PAGE_SIZE, plainNumber, Search, TimeField, words } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
+import { storedText } from './record.js';
 
 /** The most requests for one page. The user then decides whether the search goes on. */
 const MAX_REQUESTS = 10;
@@ -24,8 +25,8 @@ export function parsePosition(text) {
 /** The fields of the selector. Using one removes the parameters in `clears` from the URL. */
 export const Filters = ({ queue, query, clears, children }) => html`
   <div class="toolbar filters">
-    <${Search} query=${query} clears=${clears} ...${query.key_base64 ? { name: 'key_base64', label: 'Key in base64' } : { name: 'key', label: 'Key' }} />
-    ${(queue.tenant_header || query.tenant) && html`<${Search} query=${query} clears=${clears} name="tenant" label="Tenant" />`}
+    <${Search} query=${query} clears=${clears} ...${query.key_base64 ? { name: 'key_base64', label: 'Key in base64' } : { name: 'key', label: 'Key', isExact: true }} />
+    ${(queue.tenant_header || query.tenant) && html`<${Search} query=${query} clears=${clears} name="tenant" isExact label="Tenant" />`}
     <${Search} query=${query} clears=${clears} name="reason" label="Error begins with" />
     ${children}
   </div>
@@ -37,9 +38,9 @@ export const Filters = ({ queue, query, clears, children }) => html`
 /** Repeats a selector in a dialog, so that nobody confirms another one than they think. */
 export function Conditions({ selector: { key, key_base64, tenant, state, reason, kind, from, until } }) {
   const conditions = [
-    key && `Key: ${key}`,
+    key && ['Key: ', storedText(key)],
     key_base64 && `Key in base64: ${key_base64}`,
-    tenant && `Tenant: ${tenant}`,
+    tenant && ['Tenant: ', storedText(tenant)],
     state && `State: ${words(state)}`,
     reason && `Error begins with: ${reason}`,
     kind && `Error: ${kind}`,
@@ -54,7 +55,7 @@ export function useSearch(path, query, field, interval) {
   return useData(path && withQuery(path, query), interval, async () => {
     const found = { entries: [], next: query.after, records: 0, backTo: null };
     for (let request = 0; request < MAX_REQUESTS; request++) {
-      const page = await get(withQuery(path, { ...query, after: found.next, limit: PAGE_SIZE - found.entries.length }), parseRecords);
+      const page = await get(withQuery(path, { ...query, after: found.next, limit: PAGE_SIZE - found.entries.length }));
       found.entries.push(...page[field]);
       found.next = page.next;
       found.isIncomplete = page.complete === false;

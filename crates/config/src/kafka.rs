@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs;
 use std::path::PathBuf;
 
+use sluice_kafka::{ProducerConfig, find_property_conflict};
 use sluice_types::{AssignmentStrategy, TopicName};
 use toml::Value;
 
@@ -246,6 +247,16 @@ impl KafkaSettings {
             consumer_properties: self.consumer.0.clone(),
             ..sluice_kafka::Config::default()
         }
+    }
+
+    /// Returns an error if the properties do not fit together, or to what Sluice must set.
+    pub(crate) fn find_conflict(&self, producers: &ProducerConfig) -> Option<ConfigError> {
+        let conflict = find_property_conflict(&self.client_config(), producers)?;
+        let key = match conflict.name {
+            Some(name) => format!("kafka.{}.{name}", conflict.section),
+            None => format!("kafka.{}", conflict.section),
+        };
+        Some(ConfigError::new(key, conflict.reason))
     }
 
     fn property_sections(&self) -> [(&'static str, &Properties); 3] {

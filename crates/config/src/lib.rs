@@ -225,6 +225,7 @@ impl Config {
             raw, mut errors, ..
         } = parser;
         errors.extend(access::check_logins(&config));
+        errors.extend(config.kafka.find_conflict(&config.producer_config()));
         let known = SECTIONS.map(|definition| definition.name);
         for (name, entries) in raw.sections {
             let named = entries.into_values().next().map(|entry| entry.name);

@@ -416,3 +416,54 @@ fn a_toml_error_reports_the_position_but_not_the_content() {
     assert!(errors.contains("line 2"), "{errors}");
     assert!(!errors.contains("hunter2"), "{errors}");
 }
+
+#[test]
+fn properties_with_which_no_kafka_client_can_be_created_are_refused() {
+    for (text, key, cause) in [
+        (
+            "consumer]\nreceive.message.max.bytes = 1000",
+            "consumer",
+            "fetch.max.bytes",
+        ),
+        (
+            "properties]\nretries = 0",
+            "properties.retries",
+            "idempotent",
+        ),
+        (
+            "producer]\nmax.in.flight.requests.per.connection = 10",
+            "producer.max.in.flight.requests.per.connection",
+            "idempotent",
+        ),
+        (
+            "properties]\nlinger.ms = 30000",
+            "properties.linger.ms",
+            "delivery.timeout.ms",
+        ),
+        (
+            "consumer]\nfetch.max.bytes = 2000000\nmessage.max.bytes = 3000000",
+            "consumer.fetch.max.bytes",
+            "message.max.bytes",
+        ),
+        (
+            "properties]\nssl.keystore.location = '/node.p12'",
+            "properties.ssl.keystore.location",
+            "ssl.keystore.password",
+        ),
+    ] {
+        let refused = parse_errors(&format!("[kafka.{text}"), &[KAFKA]);
+        assert!(
+            refused.contains(&format!("kafka.{key}")),
+            "{key} must be named: {refused}"
+        );
+        assert!(refused.contains(cause), "{cause} must be named: {refused}");
+    }
+    for text in [
+        "message.max.bytes = 3000000",
+        "message.max.bytes = 200000000",
+        "reconnect.backoff.ms = 5000",
+        "queue.buffering.max.ms = 30000\nmessage.timeout.ms = 60000",
+    ] {
+        parse(&format!("[kafka.properties]\n{text}"), &[KAFKA]).unwrap();
+    }
+}

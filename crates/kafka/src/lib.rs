@@ -9,6 +9,7 @@
 //!   admin.rs   describes brokers, topics and groups; changes topics, settings and ACLs
 //!   inspect.rs what the ACLs allow, and other requests that librdkafka lacks
 //!   next_records.rs  the timestamps of the records at given offsets
+//!   conflicts.rs  properties that do not fit together
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
 //! ```
@@ -21,6 +22,7 @@ pub mod accounts;
 pub mod admin;
 pub mod client;
 mod config;
+mod conflicts;
 mod error;
 mod inspect;
 mod kafka;
@@ -43,6 +45,7 @@ pub use client::{
     limit_consumer_memory, limit_descriptors, limit_retained_memory,
 };
 pub use config::Config;
+pub use conflicts::{PropertyConflict, find_property_conflict};
 pub use error::Error;
 pub use inspect::TopicAcls;
 pub use kafka::Kafka;

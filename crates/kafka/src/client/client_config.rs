@@ -8,6 +8,7 @@ use rdkafka::types::RDKafkaConfRes;
 use sluice_types::{ConsumerId, IsolationLevel, SessionSpec};
 
 use super::oauth;
+use super::properties::{self, Order, RECONNECT_ORDER};
 use crate::Config;
 
 /// How a Kafka consumer takes part in its group.
@@ -55,11 +56,33 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     ("queued.min.messages", "15000"),
     ("fetch.message.max.bytes", "524288"),
     ("fetch.max.bytes", "2097152"),
+    // librdkafka's default, which must go down with `fetch.max.bytes`.
+    ("message.max.bytes", "1000000"),
     // Small queues become full and empty often. With the default of 1000, a client that empties
     // them would have to wait.
     ("fetch.queue.backoff.ms", "5"),
     ("fetch.error.backoff.ms", "100"),
     ("fetch.wait.max.ms", "500"),
+];
+
+/// The rules that the operator's properties could break together with the defaults.
+const ORDERS: [Order; 4] = [
+    RECONNECT_ORDER,
+    Order {
+        lower: "session.timeout.ms",
+        upper: "max.poll.interval.ms",
+        gap: 0,
+    },
+    Order {
+        lower: "message.max.bytes",
+        upper: "fetch.max.bytes",
+        gap: 0,
+    },
+    Order {
+        lower: "fetch.max.bytes",
+        upper: "receive.message.max.bytes",
+        gap: 512,
+    },
 ];
 
 /// Returns the properties of a session's Kafka consumer. The operator's properties override
@@ -146,15 +169,81 @@ pub fn base_config(config: &Config) -> ClientConfig {
         client.set(*key, *value);
     }
     client.set("bootstrap.servers", &config.bootstrap_servers);
-    for (key, value) in config.properties.iter().chain(&config.consumer_properties) {
-        client.set(key, value);
-    }
+    let chosen = config.properties.iter().chain(&config.consumer_properties);
+    properties::apply(&mut client, chosen, &ORDERS);
     client
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_defaults_give_way_to_the_operators_properties() {
+        for (name, value, adapted, expected) in [
+            (
+                "message.max.bytes",
+                "3000000",
+                "fetch.max.bytes",
+                Some("3000000"),
+            ),
+            (
+                "message.max.bytes",
+                "2000000",
+                "fetch.max.bytes",
+                Some("2097152"),
+            ),
+            (
+                "fetch.max.bytes",
+                "500000",
+                "message.max.bytes",
+                Some("500000"),
+            ),
+            (
+                "receive.message.max.bytes",
+                "100512",
+                "message.max.bytes",
+                Some("100000"),
+            ),
+            (
+                "session.timeout.ms",
+                "90000",
+                "max.poll.interval.ms",
+                Some("90000"),
+            ),
+            (
+                "max.poll.interval.ms",
+                "20000",
+                "session.timeout.ms",
+                Some("20000"),
+            ),
+            (
+                "reconnect.backoff.ms",
+                "5000",
+                "reconnect.backoff.max.ms",
+                Some("5000"),
+            ),
+            (
+                "reconnect.backoff.max.ms",
+                "20",
+                "reconnect.backoff.ms",
+                Some("20"),
+            ),
+            (
+                "max.partition.fetch.bytes",
+                "7000",
+                "fetch.message.max.bytes",
+                None,
+            ),
+        ] {
+            let client = base_config(&Config {
+                properties: [(name.to_owned(), value.to_owned())].into(),
+                ..Config::default()
+            });
+            assert_eq!(client.get(name), Some(value), "{name}");
+            assert_eq!(client.get(adapted), expected, "{adapted} with {name}");
+        }
+    }
 
     #[test]
     fn properties_are_checked_by_name_and_value() {

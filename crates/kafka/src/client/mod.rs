@@ -22,6 +22,7 @@ mod node_credentials;
 mod oauth;
 mod offset_lookup;
 mod open_clients;
+pub(crate) mod properties;
 mod reachability;
 mod reader;
 mod topic_ids;

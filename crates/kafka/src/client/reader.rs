@@ -86,7 +86,7 @@ impl PartitionReader {
     ) -> Result<Self, Error> {
         let mut client = base_config(config);
         for (key, value) in READER_PROPERTIES.iter().chain(properties) {
-            client.set(*key, *value);
+            super::properties::set(&mut client, key, value);
         }
         login.apply(&mut client)?;
         let _admission = super::admit_client(headroom)?;

@@ -7,6 +7,7 @@ use rdkafka::ClientConfig;
 
 use super::record::Compression;
 use crate::Config;
+use crate::client::properties::{self, RECONNECT_ORDER};
 
 #[derive(Clone, Debug)]
 pub struct ProducerConfig {
@@ -63,13 +64,6 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     ("statistics.interval.ms", "3000"),
 ];
 
-/// Two names of the same property. librdkafka accepts both, and the one that is set last counts.
-const ALIASES: [(&str, &str); 3] = [
-    ("message.timeout.ms", "delivery.timeout.ms"),
-    ("queue.buffering.max.ms", "linger.ms"),
-    ("retries", "message.send.max.retries"),
-];
-
 /// How many bytes Kafka's record format may add to a record.
 const MAX_FRAMING_BYTES: usize = 1024;
 /// librdkafka's own limits for these properties.
@@ -81,7 +75,7 @@ impl ProducerConfig {
     /// Returns whether the operator has set how long producers wait for further records.
     pub(super) fn sets_linger(&self, config: &Config) -> bool {
         let mut names = config.properties.keys().chain(self.properties.keys());
-        names.any(|name| name == "linger.ms" || ALIASES.contains(&(name, "linger.ms")))
+        names.any(|name| properties::is_same(name, "linger.ms"))
     }
 
     /// Returns the properties of a producer for one codec.
@@ -108,21 +102,22 @@ impl ProducerConfig {
             .set("queue.buffering.max.messages", messages.to_string())
             .set("message.max.bytes", largest.to_string())
             .set("bootstrap.servers", &config.bootstrap_servers);
-        for (key, value) in config.properties.iter().chain(&self.properties) {
-            if let Some((_, ours)) = ALIASES.iter().find(|(alias, _)| alias == key) {
-                client.remove(ours);
-            }
-            client.set(key, value);
-        }
+        let chosen = config.properties.iter().chain(&self.properties);
+        properties::apply(&mut client, chosen, &[RECONNECT_ORDER]);
         client.set("compression.codec", compression.as_str());
         client
+    }
+
+    /// Returns the properties of the producer that librdkafka refuses if it refuses any: with the
+    /// short linger, it also accepts none.
+    pub(crate) fn strictest_config(&self, config: &Config) -> ClientConfig {
+        self.client_config(config, Compression::None, Linger::Short)
     }
 }
 
 /// Returns for how long a producer with these properties retries a record, unless that is unlimited.
 pub(super) fn delivery_timeout(client: &ClientConfig) -> Option<Duration> {
-    let names = ["delivery.timeout.ms", "message.timeout.ms"];
-    let millis = names.iter().find_map(|name| client.get(name))?;
+    let millis = properties::get(client, "delivery.timeout.ms")?;
     match millis.parse().ok()? {
         0 => None,
         millis => Some(Duration::from_millis(millis)),
@@ -130,11 +125,8 @@ pub(super) fn delivery_timeout(client: &ClientConfig) -> Option<Duration> {
 }
 
 /// Sets these properties, under whichever name the operator has set them.
-pub(super) fn override_properties(client: &mut ClientConfig, properties: &[(&str, &str)]) {
-    for (key, value) in properties {
-        if let Some((alias, _)) = ALIASES.iter().find(|(_, ours)| ours == key) {
-            client.remove(alias);
-        }
-        client.set(*key, *value);
+pub(super) fn override_properties(client: &mut ClientConfig, overrides: &[(&str, &str)]) {
+    for (name, value) in overrides {
+        properties::set(client, name, value);
     }
 }

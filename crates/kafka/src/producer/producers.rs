@@ -60,8 +60,7 @@ impl Producers {
             .map_err(|error| Error::Internal(error.to_string()))?;
         let metrics = Arc::new(metrics);
         if !kafka.config.properties.is_empty() || !config.properties.is_empty() {
-            // If librdkafka accepts the short linger, it also accepts none.
-            let settings = config.client_config(&kafka.config, Compression::None, Linger::Short);
+            let settings = config.strictest_config(&kafka.config);
             let login = kafka.accounts.own().login();
             let resources = ProducerResources::new(kafka, &metrics);
             drop(KafkaProducer::new(settings, &login, resources)?);

@@ -14,7 +14,7 @@ use sluice_runtime::Headroom;
 use sluice_types::{RecordHeaders, TopicPartition};
 use tokio::sync::{Mutex, oneshot};
 
-use super::config::{Linger, ProducerConfig};
+use super::config::{Linger, ProducerConfig, override_properties};
 use super::deleted_topics::DeletedTopics;
 use super::enqueue::to_owned_headers;
 use super::record::Compression;
@@ -93,11 +93,7 @@ impl RecordWriter {
         let mut config =
             self.config
                 .client_config(&kafka.config, self.compression, Linger::Configured);
-        // The other name of `linger.ms`.
-        config.remove("queue.buffering.max.ms");
-        for (name, value) in PROPERTIES {
-            config.set(name, value);
-        }
+        override_properties(&mut config, &PROPERTIES);
         let login = kafka.accounts.own().login();
         login.apply(&mut config)?;
         let context = |refused_logins| WriterContext {

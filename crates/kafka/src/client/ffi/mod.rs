@@ -16,6 +16,7 @@
 //! configs.rs       reads and changes the settings of topics and brokers
 //! acls.rs          creates and deletes ACLs
 //! request.rs       requests that librdkafka lacks
+//! conflicts.rs     whether properties fit together
 //! process.rs       limits descriptors, returns freed memory to the system, and ends the process
 //! memory_file.rs   files that exist only in memory
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
@@ -26,6 +27,7 @@ mod admin;
 mod client;
 mod commit_queue;
 mod configs;
+mod conflicts;
 mod conversion;
 mod memory_file;
 mod metadata;
@@ -53,6 +55,7 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use configs::{NamedResource, alter_configs, describe_configs};
+pub(crate) use conflicts::find_conflict;
 pub(crate) use conversion::read_list;
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use metadata::{

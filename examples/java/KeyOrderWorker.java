@@ -23,7 +23,7 @@ public class KeyOrderWorker {
 
     static final int CONCURRENCY = 16;
     static final HttpClient HTTP =
-            HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).connectTimeout(Duration.ofSeconds(3)).build();
+            HttpClient.newBuilder().connectTimeout(Duration.ofSeconds(3)).build();
     static final ScheduledExecutorService TIMER = Executors.newScheduledThreadPool(CONCURRENCY);
     static String url, topic;
     static volatile boolean stopping;

@@ -55,19 +55,32 @@ async fn a_response_is_json_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_asks_for_http_2_gets_its_response_and_learns_that_the_connection_ends() {
+async fn an_offer_of_another_protocol_is_ignored_and_the_connection_stays() {
+    const OF_JAVA: &str = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n";
+    const OF_APACHE: &str = "Upgrade: TLS/1.2\r\nConnection: Upgrade\r\n";
     let node = NodeWithClient::start(&[]).await;
-    // Java's HttpClient sends these headers, unless its version is set.
-    let response = node
-        .get("/livez")
-        .header("connection", "Upgrade, HTTP2-Settings")
-        .header("upgrade", "h2c")
-        .header("http2-settings", "AAEAAEAAAAIAAAAA")
-        .send()
-        .await
-        .unwrap();
-    assert_eq!(response.status(), 200);
-    assert_eq!(response.headers()["connection"], "close");
+    let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
+    for (offer, rest) in [
+        (OF_JAVA, "content-length: 2\r\n\r\n{}"),
+        (
+            OF_JAVA,
+            "transfer-encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
+        ),
+        ("", "content-length: 2\r\n\r\n{}"),
+        (OF_APACHE, "content-length: 2\r\n\r\n{}"),
+        (OF_JAVA, "content-length: 2\r\n\r\n{}"),
+    ] {
+        let request = format!("POST /produce HTTP/1.1\r\nhost: localhost\r\n{offer}{rest}");
+        connection.write_all(request.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        while !response.ends_with(b"}\n") {
+            let read = connection.read_buf(&mut response).await.unwrap();
+            assert!(read > 0, "the connection must stay open for: {request}");
+        }
+        let response = String::from_utf8_lossy(&response);
+        assert!(response.starts_with("HTTP/1.1 422 "), "{response}");
+        assert!(!response.contains("connection:"), "{response}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

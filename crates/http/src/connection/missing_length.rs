@@ -8,13 +8,13 @@
 use httparse::{EMPTY_HEADER, Request, Status};
 use tokio::io::ReadBuf;
 
+use super::MAX_HEADERS;
+
 /// The replacement for the empty line at the end of the head. If a body follows after all, it must
 /// not be served as another request.
 const NEW_END: &[u8] = b"content-length: 0\r\nconnection: close\r\n\r\n";
 /// Longer heads stay as they are.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
-/// The limit of actix.
-const MAX_HEADERS: usize = 96;
 
 /// What a connection has received, as long as that can be the head of such a request.
 pub(super) struct FirstHead(Option<Vec<u8>>);

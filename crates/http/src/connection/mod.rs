@@ -5,12 +5,14 @@
 //! stall_timer.rs       closes the connection if the client no longer reads (client_progress.rs)
 //! expect_continue.rs   asks for the body, if the client waits for that
 //! missing_length.rs    accepts a POST without a body over HTTP/1.0
+//! upgrade_offer.rs     keeps the connection of a client that offers another protocol
 //! ```
 
 mod client_progress;
 pub mod expect_continue;
 mod missing_length;
 mod stall_timer;
+mod upgrade_offer;
 pub mod usage;
 
 use std::cell::{Cell, OnceCell};
@@ -39,6 +41,9 @@ use crate::tls::ClientCertificate;
 /// parses all that it has read, which can be thousands.
 const MAX_PIPELINED: usize = 128;
 
+/// The limit of actix on the headers of a request.
+const MAX_HEADERS: usize = 96;
+
 /// The maximum number of unsent bytes that the kernel buffers for a connection. Without this limit,
 /// it buffers up to 4 MB, which would count as delivered long before a client has them. Between
 /// nodes, other calls would wait behind them.
@@ -50,6 +55,9 @@ const MAX_UNSENT_BYTES: u32 = 64 * 1024;
 pub struct Connection {
     stream: Stream,
     first_head: FirstHead,
+    /// Whether the HTTP server may not have parsed all that it has read. It reads several times
+    /// before it parses, and flushes after that.
+    has_unparsed: bool,
     sending: SendState,
     stall_timer: StallTimer,
     /// The length of the last write.
@@ -114,6 +122,12 @@ impl SendState {
         self.0.has_client_left.get()
     }
 
+    /// Returns how many requests the HTTP server has parsed that have no response yet.
+    fn open_requests(&self) -> usize {
+        let references = self.0.data.get().map_or(0, Weak::strong_count);
+        references.saturating_sub(1)
+    }
+
     fn set_sent(&self, cx: &Context<'_>) {
         self.0.has_unsent.set(false);
         if self.0.is_awaited.replace(false) {
@@ -137,6 +151,7 @@ impl Connection {
         Self {
             stream,
             first_head: FirstHead::new(),
+            has_unparsed: false,
             sending: SendState::default(),
             stall_timer: StallTimer::new(),
             written_bytes: 0,
@@ -193,8 +208,7 @@ impl Connection {
         } else {
             self.written_bytes
         };
-        let references = self.sending.0.data.get().map_or(0, Weak::strong_count);
-        let pipelined = references.saturating_sub(2);
+        let pipelined = self.sending.open_requests().saturating_sub(1);
         if pipelined > MAX_PIPELINED {
             return Poll::Ready(Err(io::Error::other("too many pipelined requests")));
         }
@@ -244,8 +258,8 @@ pub(crate) fn has_outdated_certificate(data: &Extensions, clock: &dyn Clock) -> 
 
 /// Returns whether the connection can stay open after this request.
 ///
-/// It closes if the client asks for that. After a request to upgrade the protocol, actix closes it
-/// without saying so, and the client's next request fails.
+/// It closes if the client asks for that. After an offer that [`upgrade_offer`] has missed, actix
+/// closes it without saying so, and the client's next request would fail.
 pub(crate) fn allows_keep_alive(http: &Request) -> bool {
     http.head().connection_type() == ConnectionType::KeepAlive
 }
@@ -287,6 +301,10 @@ impl AsyncRead for Connection {
         if buffer.filled().len() == before && buffer.remaining() > 0 {
             this.sending.0.has_client_left.set(true);
         }
+        if !this.has_unparsed && this.sending.open_requests() == 0 {
+            upgrade_offer::remove(&mut buffer.filled_mut()[before..]);
+        }
+        this.has_unparsed = true;
         this.first_head.add_missing_length(buffer, before);
         if let Some(usage) = &this.usage {
             usage.note_received(buffer.filled().len() - before);
@@ -327,6 +345,7 @@ impl AsyncWrite for Connection {
         let flushed = Pin::new(&mut this.stream).poll_flush(cx);
         ready!(this.check_client(cx, flushed))?;
         this.sending.set_sent(cx);
+        this.has_unparsed = false;
         if this.sending.0.is_closing.get() {
             ready!(Pin::new(this).poll_shutdown(cx))?;
             // Otherwise, the HTTP server would wait for the response to the next request.

@@ -13,8 +13,8 @@ use sluice_kafka::member::{
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_types::{
-    AssignmentMode, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride,
-    TopicName,
+    AssignmentMode, Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
+    StartOverride, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 
@@ -130,7 +130,7 @@ async fn prepare(
     revision: u32,
     deadline: Deadline,
 ) -> Result<Prepared, SessionError> {
-    check_partitions_exist(setup, partitions, deadline).await?;
+    let existing = existing_partitions(setup, partitions, deadline).await?;
     let mut metadata = before.metadata;
     let topic_ids = record_topic_ids(setup, partitions, &mut metadata).await?;
     if let Some(old) = &before.connection {
@@ -146,9 +146,16 @@ async fn prepare(
     let connection = connect(setup, &metadata.mode).await?;
     connection.note_topic_ids(&topic_ids);
     let finder = &before.finder;
-    let found = finder.try_find(&connection, partitions, &metadata).await?;
+    let mut found = finder.try_find(&connection, &existing, &metadata).await?;
     metadata.start_overrides =
         start_overrides(finder, &connection, &found, before.seek_seq).await?;
+    // A topic that does not exist yet has only records that are newer than the assignment.
+    let missing = partitions.iter().filter(|at| !existing.contains(at));
+    let first_offsets: Offsets = missing.map(|at| (at, Offset::ZERO)).collect();
+    let source = OverrideSource::Assign(before.seek_seq);
+    let overrides = start_overrides_at(&first_offsets, source);
+    metadata.start_overrides.append(overrides);
+    found.starts.append(first_offsets);
     if !setup.node_has_lease() {
         return Err(SessionError::NoQuorum);
     }
@@ -194,36 +201,39 @@ async fn await_generation(connection: &GroupConnection, deadline: Deadline) -> R
     Err(Error::Rebalancing)
 }
 
-async fn check_partitions_exist(
+/// Returns those of the partitions that exist. Only a consumer instance of the REST Proxy can name a
+/// topic before it exists, as it can on the servers that Sluice replaces.
+async fn existing_partitions(
     setup: &Setup,
     partitions: &Partitions,
     deadline: Deadline,
-) -> Result<(), Error> {
+) -> Result<Partitions, Error> {
     let topics: Vec<TopicName> = partitions.topics().keys().cloned().collect();
     let identity = setup.kafka_identity();
     let kafka = &setup.env.kafka;
     let counting = kafka.partition_counts(topics.clone(), &identity, deadline);
     let counts = counting.await?;
+    let is_instance = setup.spec.options.rest_instance.is_some();
+    let can_come_later = |topic: &TopicName| is_instance && !topic.is_reserved();
     let missing: Vec<_> = topics
         .into_iter()
-        .filter(|topic| !counts.contains_key(topic))
+        .filter(|topic| !counts.contains_key(topic) && !can_come_later(topic))
         .collect();
     if !missing.is_empty() {
         return Err(Error::TopicNotFound(missing));
     }
-    let beyond: Partitions = partitions
-        .iter()
-        .filter(|topic_partition| {
-            counts
-                .get(&topic_partition.topic)
-                .is_none_or(|count| topic_partition.partition.get() >= *count)
-        })
-        .collect();
-    if beyond.is_empty() {
-        Ok(())
-    } else {
-        Err(Error::PartitionNotFound(beyond))
+    let is_beyond = |at: &TopicPartition| {
+        let count = counts.get(&at.topic);
+        count.is_some_and(|count| at.partition.get() >= *count)
+    };
+    let beyond: Partitions = partitions.iter().filter(is_beyond).collect();
+    if !beyond.is_empty() {
+        return Err(Error::PartitionNotFound(beyond));
     }
+    let existing = partitions
+        .iter()
+        .filter(|at| counts.contains_key(&at.topic));
+    Ok(existing.collect())
 }
 
 /// Returns start overrides for the partitions without a committed offset. A manually assigned

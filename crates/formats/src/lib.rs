@@ -26,7 +26,7 @@ mod worker;
 pub use error::Error;
 pub use input::{
     HeadersError, MissingSchema, RequiredSubject, SchemaChoice, SerializeError, Serializer,
-    read_headers,
+    decode_base64, read_headers,
 };
 pub use json::{
     DetachedRecord, KnownSchemas, PayloadWriter, RecordEncoder, filtered_key, has_key_schema,

@@ -40,6 +40,8 @@ pub struct Dialect {
     /// A function that returns whether a request means this API, if an earlier one has the same
     /// path.
     pub is_preferred: fn(&HeaderMap, &AppState) -> bool,
+    /// A function that returns the dialect that the node's configuration puts in place of this one.
+    pub configured: fn(&AppState) -> Option<&'static Dialect>,
 }
 
 impl Dialect {
@@ -53,6 +55,7 @@ impl Dialect {
         error_status: |problem| http_status(problem.code),
         correct_path: |_| None,
         is_preferred: |_, _| false,
+        configured: |_| None,
     };
 }
 

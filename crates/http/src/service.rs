@@ -81,7 +81,7 @@ impl PortService {
     ) -> Rc<Self> {
         Rc::new(Self {
             state: Arc::clone(state),
-            routes: RouteTable::new(apis),
+            routes: RouteTable::new(apis, state),
             port,
         })
     }

@@ -65,7 +65,7 @@ async fn malformed_json_is_reported_with_line_and_column() {
         (b"{\"group_id\": NaN}", 1, 14),
         (b"{} {}", 1, 4),
         (b"{\"group_id\": \"g\"", 1, 16),
-        (b"\xef\xbb\xbf{}", 1, 1),
+        (b"\xef\xbb\xbf{]", 1, 2),
         (b"\"\xff\"", 1, 2),
     ] {
         let refused = post(&client, SUBSCRIBE, body).await;

@@ -4,6 +4,7 @@
 //! formats.rs          how keys, values and headers are stored
 //! records.rs          order, partitions, timestamps, and invalid records among valid ones
 //! ingest.rs           bodies without an envelope: webhooks, logs, CloudEvents
+//! bodies.rs           compressed bodies, charsets, and base64 with line breaks, on every route
 //! codecs.rs           compression, as the broker stores it on disk
 //! refused_records.rs  records that Kafka refuses
 //! requests.rs         invalid requests
@@ -16,6 +17,7 @@
 //! status.rs           requests that are answered before Kafka has acknowledged
 //! ```
 
+mod bodies;
 mod codecs;
 mod deleted_topics;
 mod formats;

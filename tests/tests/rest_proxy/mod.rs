@@ -5,6 +5,7 @@ mod defaults;
 mod instances;
 mod produce;
 mod products;
+mod replaced_servers;
 mod resources;
 
 use std::time::Duration;

@@ -214,6 +214,8 @@ async fn schemas_come_in_the_request_or_by_id() {
                 "{}",
                 line.text
             );
+            assert_eq!(line["value"]["subject"], format!("{topic}-value"));
+            assert_eq!(line["value"]["schema_version"], 1, "{}", line.text);
         }
         let instance = Instance::create(&client, json!({"format": format})).await;
         instance.subscribe(&[&topic]).await;
@@ -298,6 +300,9 @@ async fn in_place_of_karapace_records_have_its_json() {
             written.expect(200)["offsets"],
             json!([{"partition": 0, "offset": 0}])
         );
+        let body = json!({"value_schema": schema, "records": [{"value": {"order_id": []}}]});
+        let refused = produce(&client, &format!("/topics/{topic}"), format, body).await;
+        expect_error(refused, 422, 42205);
         let instance = Instance::create(&client, json!({"format": format})).await;
         instance.subscribe(&[&topic]).await;
         let timestamp = kafka.read_all(&topic).await.unwrap()[0].timestamp.unwrap();
@@ -312,6 +317,32 @@ async fn in_place_of_karapace_records_have_its_json() {
         ("protobuf", protobuf.to_owned()),
     ];
     futures::future::join_all(formats.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_numeric_timestamp_of_version_3_counts_seconds() {
+    let topic = TestTopic::create_with(1, &[("retention.ms", "-1")]).await;
+    let path = format!("/v3/clusters/c/topics/{}/records", topic.name());
+    let send = async |timestamp: Value| {
+        let record = json!({"timestamp": timestamp});
+        topic
+            .client()
+            .call(Method::POST, &path, record)
+            .await
+            .expect(200)
+    };
+    send(json!(1_704_537_600)).await;
+    send(json!(1_704_537_600.123)).await;
+    let in_millis = send(json!(1_704_537_600_123_i64)).await;
+    assert_eq!(in_millis["error_code"], 400);
+    assert!(
+        in_millis.text.contains("not milliseconds"),
+        "{}",
+        in_millis.text
+    );
+    let stored = topic.kafka().read_all(topic.name()).await.unwrap();
+    let times = Vec::from_iter(stored.iter().flat_map(|record| record.timestamp));
+    assert_eq!(times, [1_704_537_600_000, 1_704_537_600_123]);
 }
 
 #[tokio::test]
@@ -344,7 +375,7 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
         .await
         .unwrap();
     let head = format!(
-        "POST /v3/clusters/c/topics/{}/records HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n",
+        "POST /v3/clusters/c/topics/{}/records HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ntransfer-encoding: chunked\r\n\r\n",
         topic.name()
     );
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -365,6 +396,8 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
             );
         }
     };
+    // A client that expects 100 sends nothing after another status.
+    exchange(&[], "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK").await;
     // Together, the records are larger than a body can be.
     let record = json!({"value": {"type": "STRING", "data": "}".repeat(400_000)}}).to_string();
     for offset in 0..4 {
@@ -376,7 +409,7 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
         "\"error_code\":400",
     )
     .await;
-    exchange(&["{}"], "\"offset\":4").await;
+    exchange(&["\u{feff}", "{}"], "\"offset\":4").await;
     exchange(&[&"{".repeat((1 << 20) + 1)], "\"error_code\":413").await;
     assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 5);
 }

@@ -83,7 +83,7 @@ impl Code {
 codes! {
     "The request" {
         MalformedJson = "malformed_json", 400, "The body is not JSON", Client, Refused {
-            cause: "The body is incomplete or not JSON, or `ingest` cannot decompress it. `detail` gives the position.",
+            cause: "The body is incomplete or not JSON, or does not match its `Content-Encoding` or charset. `detail` gives the position.",
             action: "Correct the body.",
         }
         Unauthorized = "unauthorized", 401, "No valid credential", Client, Refused {
@@ -143,7 +143,7 @@ codes! {
             action: "Send a smaller record, or raise the limit.",
         }
         UnsupportedMediaType = "unsupported_media_type", 415, "Unsupported media type", Client, Refused {
-            cause: "The body is compressed or not `application/json`, which only `ingest` accepts.",
+            cause: "The body is not `application/json`, has an unknown charset or `Content-Encoding`, or is compressed although it writes no records.",
             action: "Send plain JSON. With curl, use `--json` instead of `-d`.",
         }
         InvalidField = "invalid_field", 422, "Fields are invalid", Client, Refused {

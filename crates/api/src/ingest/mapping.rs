@@ -159,6 +159,11 @@ pub fn check_ingest_query(signing: &Signing) -> Result<(), String> {
 }
 
 impl Mapping {
+    /// Returns whether a key or a header comes from the JSON of each record.
+    pub(super) fn has_pointers(&self) -> bool {
+        self.key_pointer.is_some() || !self.header_pointers.is_empty()
+    }
+
     /// Returns how often the body is read: once, and again for each level of each pointer.
     pub(super) fn passes(&self) -> usize {
         let of_headers = self.header_pointers.iter().map(|(_, pointer)| pointer);

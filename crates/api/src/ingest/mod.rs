@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use sluice_calls::problem::{Applied, all_records_failed, record_problem};
 use sluice_formats::SchemaChoice;
+use sluice_http::input::body::DecodedBody;
+use sluice_http::input::charset::Charset;
 use sluice_kafka::{
     Compression, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,
 };
@@ -24,7 +26,7 @@ use sluice_types::Limit;
 use crate::prelude::*;
 use checks::Challenge;
 pub use mapping::check_ingest_query;
-use mapping::{HeaderParameters, IngestQuery, Mapping};
+use mapping::{HeaderParameters, IngestQuery, Mapping, Split};
 use records::Records;
 
 /// How many of the records that were not written an error lists.
@@ -40,8 +42,9 @@ operation! {
     /// Writes the body itself to a topic, for webhooks and log shippers.
     ///
     /// The body is the value of one record, byte for byte and whatever its type. With `split`, each
-    /// line or each item of an array is a record. The body can be compressed with `gzip` or `zstd`
-    /// (`Content-Encoding`). A CloudEvent in binary mode is stored as its Kafka binding says.
+    /// line or each item of an array is a record, in UTF-8. The body can be compressed with `gzip`,
+    /// `deflate` or `zstd` (`Content-Encoding`). A CloudEvent in binary mode is stored as its Kafka
+    /// binding says.
     ///
     /// The status is 200 only if all in-sync replicas have all records. Send the body again after 408,
     /// 429 and 5xx; after 500 and 504, records may then be written twice. Alertmanager, which repeats
@@ -112,7 +115,20 @@ impl Input for Ingest {
             &signatures,
             errors,
         );
-        let (body, buffered_bytes) = request.read_any_body().await?;
+        let schemas = request.state().kafka.schemas.as_ref();
+        let is_converted = schemas.is_some_and(|it| it.is_required_for_values(&topic));
+        let is_parsed = |mapping: &Mapping| mapping.split != Split::None || mapping.has_pointers();
+        let charset = match fixed_query {
+            _ if !is_converted && !mapping.as_ref().is_ok_and(is_parsed) => None,
+            // No signature covers the headers.
+            Some(_) => Some(Charset::UTF_8),
+            None => Some(Charset::declared(request.headers())?),
+        };
+        let DecodedBody {
+            bytes,
+            text: body,
+            buffered_bytes,
+        } = request.read_any_body(charset).await?;
         let mut mapping = mapping?;
         let schemas = request.state().kafka.schemas.as_ref();
         mapping.has_json_keys = schemas.is_some_and(|it| it.is_required_for_keys(&topic));
@@ -127,9 +143,14 @@ impl Input for Ingest {
         let default_compression = request.state().config.defaults.compression;
         let compression = mapping.compression.unwrap_or(default_compression);
         let read_bytes = body.len().saturating_mul(mapping.passes());
+        let keeps_bytes = mapping.split == Split::None && !is_converted;
         let parse = move || Records::parse(&body, mapping, max_records, max_bytes);
         let parsed = work::by_size(buffered_bytes.principal(), read_bytes, parse).await;
-        let (first_part, rest) = parsed.map_err(Error::from)??;
+        let (mut first_part, rest) = parsed.map_err(Error::from)??;
+        if let Some(record) = first_part.first_mut().filter(|_| keeps_bytes) {
+            // The record keeps the body's `Content-Type`, and so its charset.
+            record.value = Some(bytes);
+        }
         let content = Content::Records(Body {
             first_part,
             rest,

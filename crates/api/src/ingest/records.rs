@@ -81,7 +81,7 @@ impl Records {
 
     fn record(&mut self, value: Bytes) -> Result<ProducerRecord, Problem> {
         let mapping = &*self.mapping;
-        let has_pointers = mapping.key_pointer.is_some() || !mapping.header_pointers.is_empty();
+        let has_pointers = mapping.has_pointers();
         let json = match has_pointers.then(|| serde_json::from_slice(&value)) {
             Some(Ok(json)) => Some(json),
             // One such line must not cost a log shipper its whole batch.

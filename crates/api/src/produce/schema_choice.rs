@@ -90,8 +90,8 @@ async fn is_in_subject(
     subject: &str,
     deadline: Deadline,
 ) -> Result<bool, Problem> {
-    match registry.is_in_subject(id, subject, deadline).await {
-        Ok(is_found) => Ok(is_found),
+    match registry.version_in_subject(id, subject, deadline).await {
+        Ok(version) => Ok(version.is_some()),
         Err(SchemaError::Unavailable(reason)) => {
             Err(Error::SchemaRegistryUnavailable(reason).into())
         }

@@ -16,7 +16,7 @@ use sluice_runtime::Deadline;
 use sluice_types::{PartitionMap, RecordRef, RestInstance, RestServer, SessionSpec};
 use tokio::time::sleep;
 
-use super::errors::illegal_state;
+use super::errors::{Numbered, illegal_state};
 use super::input::{Position, TimePosition, accepted_formats, format_name, offsets_of, read};
 use super::instances::{
     GetAssignment, GetSubscription, MAX_WAIT_MS, ToInstance, is_assigned, is_subscribed,
@@ -123,7 +123,7 @@ pub(super) struct PollRecords {
 }
 
 impl PollRecords {
-    fn check(&self, session: &LocalSession) -> Result<(), Problem> {
+    fn check(&self, session: &LocalSession, server: RestServer) -> Result<(), Problem> {
         let format = session.handle().spec().value_format;
         if !self.accepted.is_empty() && !self.accepted.contains(&format) {
             let format = format_name(format);
@@ -132,10 +132,10 @@ impl PollRecords {
             );
             return Err(Problem::new(Code::NotAcceptable, detail));
         }
-        if !is_subscribed(session) && !is_assigned(session) {
-            return Err(illegal_state(
-                "The instance has no subscription and no assigned partitions.",
-            ));
+        // Karapace returns no records instead.
+        if !is_subscribed(session) && !is_assigned(session) && server != RestServer::Karapace {
+            let detail = "The instance has no subscription and no assigned partitions.";
+            return Err(illegal_state(detail).for_strimzi(500));
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl OwnerCall for PollRecords {
     async fn run(&self, here: Here<'_, ToSession>) -> Result<Self::Output, Problem> {
         let session = here.target;
         let settings = settings_of(session)?;
-        self.check(session)
+        self.check(session, settings.server)
             .inspect_err(|_| session.handle().renew())?;
         let writer = Arc::new(RecordsWriter::new(settings));
         let max_records = NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN);
@@ -240,7 +240,8 @@ pub(super) async fn seek(request: &mut RequestContext) -> Result<Reply, Problem>
     let sent: SentPositions = read(request).await?;
     let positions = sent.offsets.or(sent.partitions);
     if positions.is_none() && sent.timestamps.is_none() {
-        return Err(invalid_field("offsets", "or timestamps is required"));
+        let problem = invalid_field("offsets", "or timestamps is required");
+        return Err(problem.for_karapace(50001));
     }
     let offsets = offsets_of(&positions.unwrap_or_default(), Some)?;
     let by_offset = offsets

@@ -3,6 +3,7 @@
 use actix_web::http::StatusCode;
 
 use super::input::Path;
+use super::{karapace, strimzi};
 use crate::prelude::*;
 
 /// The member of a [`Problem`] with a number that does not follow from its code.
@@ -15,11 +16,23 @@ pub(super) const RETRIABLE: u64 = 50003;
 
 pub(super) trait Numbered {
     fn numbered(self, number: u64) -> Self;
+    /// Sets the status that applies in place of Strimzi's bridge.
+    fn for_strimzi(self, status: u16) -> Self;
+    /// Sets the number that applies in place of Karapace.
+    fn for_karapace(self, number: u64) -> Self;
 }
 
 impl Numbered for Problem {
     fn numbered(self, number: u64) -> Self {
         self.with(NUMBER, number)
+    }
+
+    fn for_strimzi(self, status: u16) -> Self {
+        self.with(strimzi::STATUS, status)
+    }
+
+    fn for_karapace(self, number: u64) -> Self {
+        self.with(karapace::NUMBER, number)
     }
 }
 
@@ -58,7 +71,7 @@ pub(super) fn v3_number(problem: &Problem) -> u64 {
     }
 }
 
-fn status_of(number: u64) -> StatusCode {
+pub(super) fn status_of(number: u64) -> StatusCode {
     let status = if number > 999 { number / 100 } else { number };
     let status = u16::try_from(status)
         .ok()

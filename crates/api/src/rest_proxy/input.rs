@@ -5,7 +5,8 @@
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
-use std::str::FromStr;
+use std::str::{FromStr, ParseBoolError};
+use std::time::Duration;
 
 use actix_web::http::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
 use percent_encoding::percent_decode_str;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Deserializer};
 use sluice_http::input::json::error_reason;
 use sluice_types::Offsets;
 
+use super::errors::Numbered;
 use crate::prelude::*;
 
 const VENDOR: &str = "application/vnd.kafka.";
@@ -143,7 +145,12 @@ pub(super) fn query_parameter<T: FromStr<Err: Display>>(
 
 pub(super) fn path_partition(request: &RequestContext) -> Result<Option<Partition>, Problem> {
     let partition = parameter::<PartitionNumber>(request, "partition");
-    Ok(partition.map_err(|_| no_partition())?.map(|it| it.0))
+    let partition = partition.map_err(|_| {
+        let is_integer = request.path_param("partition").parse::<i64>().is_ok();
+        let number = if is_integer { 40402 } else { 404 };
+        no_partition().for_strimzi(400).for_karapace(number)
+    })?;
+    Ok(partition.map(|it| it.0))
 }
 
 pub(super) fn no_partition() -> Problem {
@@ -200,10 +207,8 @@ pub(super) fn invalid_body(error: &serde_json::Error) -> Problem {
     } else {
         Code::MalformedJson
     };
-    Problem::new(
-        code,
-        format!("The body is not valid: {}.", error_reason(error)),
-    )
+    let detail = format!("The body is not valid: {}.", error_reason(error));
+    Problem::new(code, detail).for_strimzi(400)
 }
 
 /// A value that is parsed from a string, or from the text of a number or a boolean.
@@ -218,7 +223,7 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Lenient<T> {
             type Value = T;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string, an integer or a boolean")
+                f.write_str("a string, a number or a boolean")
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
@@ -234,12 +239,28 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Lenient<T> {
                 self.visit_str(&value.to_string())
             }
 
+            fn visit_f64<E: Error>(self, value: f64) -> Result<T, E> {
+                self.visit_str(&value.to_string())
+            }
+
             fn visit_u64<E: Error>(self, value: u64) -> Result<T, E> {
                 self.visit_str(&value.to_string())
             }
         }
 
         json.deserialize_any(Scalar(PhantomData)).map(Self)
+    }
+}
+
+/// A boolean in any case, such as Python's `False`.
+#[derive(Clone, Copy)]
+pub(super) struct Flag(pub(super) bool);
+
+impl FromStr for Flag {
+    type Err = ParseBoolError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.to_ascii_lowercase().parse().map(Self)
     }
 }
 
@@ -324,8 +345,10 @@ pub(super) fn offsets_of(
         let offset = number
             .filter(|it| *it <= ApiOffset::MAX)
             .and_then(|it| Offset::new(it).ok());
-        let offset = offset
-            .ok_or_else(|| invalid_field("offset", "is required, and must not be negative"))?;
+        let offset = offset.ok_or_else(|| {
+            let problem = invalid_field("offset", "is required, and must not be negative");
+            problem.for_strimzi(400).for_karapace(50001)
+        })?;
         Ok((position.at(), offset))
     });
     offsets.collect()
@@ -337,7 +360,7 @@ pub(super) fn offsets_of(
 pub(super) struct TimePosition {
     topic: TopicName,
     partition: Lenient<PartitionNumber>,
-    pub(super) timestamp: Lenient<SeekTime>,
+    pub(super) timestamp: Lenient<SentTime>,
     #[serde(rename = "metadata")]
     _metadata: Option<Value>,
 }
@@ -351,22 +374,33 @@ impl TimePosition {
     }
 }
 
-/// A time in the format of RFC 3339. Confluent's proxy reads it as a Java `Instant`, for which an
-/// integer counts seconds since 1970.
+/// A time in the format of RFC 3339. Confluent's proxy reads it as a Java `Instant`, for which a
+/// number counts seconds since 1970.
 #[derive(Clone, Copy)]
-pub(super) struct SeekTime(pub(super) Timestamp);
+pub(super) struct SentTime(pub(super) Timestamp);
 
-impl FromStr for SeekTime {
+impl FromStr for SentTime {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // With this type, a present time in milliseconds is refused, instead of skipping all records.
-        let time = match text.parse::<u32>() {
-            Ok(seconds) => Some(Timestamp::from_millis(i64::from(seconds) * 1_000)),
+        let time = match text.parse::<f64>() {
+            Ok(seconds) => time_of_seconds(seconds),
             Err(_) => Timestamp::parse_rfc3339(text),
         };
         let time = time.filter(|time| time.as_millis() >= 0);
-        time.map(Self)
-            .ok_or("a timestamp must be an RFC 3339 time from 1970 on, or seconds since 1970")
+        time.map(Self).ok_or(
+            "a timestamp must be an RFC 3339 time from 1970 on, or seconds (not milliseconds) since 1970, such as 1704537600.25",
+        )
     }
+}
+
+/// Refuses a present time in milliseconds, with which a seek would skip all records.
+fn time_of_seconds(seconds: f64) -> Option<Timestamp> {
+    let since_1970 = Duration::try_from_secs_f64(seconds).ok()?;
+    let whole_seconds = u32::try_from(since_1970.as_secs()).ok()?;
+    // The nearest double can be just below the number that was sent.
+    let millis = (since_1970.subsec_nanos() + 500) / 1_000_000;
+    Some(Timestamp::from_millis(
+        i64::from(whole_seconds) * 1_000 + i64::from(millis),
+    ))
 }

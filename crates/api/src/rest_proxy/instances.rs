@@ -22,7 +22,7 @@ use sluice_types::{
 use uuid::Uuid;
 
 use super::errors::{Numbered, illegal_state};
-use super::input::{EmbeddedFormat, Lenient, Position, parameter, read};
+use super::input::{EmbeddedFormat, Flag, Lenient, Position, parameter, read};
 use crate::prelude::*;
 use crate::sessions::{NewSession, SessionToDelete, ToSession};
 
@@ -45,15 +45,15 @@ struct CreateBody {
     name: Option<String>,
     /// The name, in version 1.
     id: Option<String>,
-    format: Option<Lenient<EmbeddedFormat>>,
+    format: Option<String>,
     #[serde(rename = "auto.offset.reset")]
     offset_reset: Option<String>,
     #[serde(rename = "auto.commit.enable")]
-    auto_commit_enable: Option<Lenient<bool>>,
+    auto_commit_enable: Option<Lenient<Flag>>,
     #[serde(rename = "enable.auto.commit")]
-    enable_auto_commit: Option<Lenient<bool>>,
+    enable_auto_commit: Option<Lenient<Flag>>,
     #[serde(rename = "isolation.level")]
-    isolation_level: Option<IsolationLevel>,
+    isolation_level: Option<String>,
     #[serde(rename = "consumer.request.timeout.ms")]
     wait_ms: Option<Lenient<i64>>,
     #[serde(rename = "max.poll.records")]
@@ -118,7 +118,8 @@ impl NewInstance {
         if is_assumed {
             settings.mark_server_as_assumed();
         }
-        let auto_offset_reset = match body.offset_reset.as_deref() {
+        let offset_reset = body.offset_reset.map(|it| it.to_ascii_lowercase());
+        let auto_offset_reset = match offset_reset.as_deref() {
             Some("earliest" | "smallest") => OffsetReset::Earliest,
             Some("latest" | "largest") => OffsetReset::Latest,
             None => defaults
@@ -132,7 +133,17 @@ impl NewInstance {
                 ));
             }
         };
-        let format = body.format.map_or(Format::Binary, |it| it.0.0);
+        let isolation_level = match body.isolation_level.as_deref() {
+            Some("read_committed") => IsolationLevel::ReadCommitted,
+            Some("read_uncommitted") => IsolationLevel::ReadUncommitted,
+            None => defaults.isolation_level,
+            Some(_) => {
+                let message = "must be read_committed or read_uncommitted";
+                return Err(invalid_field("isolation.level", message));
+            }
+        };
+        let format = body.format.as_deref().unwrap_or("binary").parse();
+        let EmbeddedFormat(format) = format.map_err(|it: &str| invalid_field("format", it))?;
         if needs_schema(format) && !state.kafka.has_schema_registry() {
             return Err(schema_registry_not_configured());
         }
@@ -146,9 +157,9 @@ impl NewInstance {
             auto_commit: body
                 .enable_auto_commit
                 .or(body.auto_commit_enable)
-                .map_or(defaults.auto_commit, |it| it.0),
+                .map_or(defaults.auto_commit, |it| it.0.0),
             auto_commit_interval: Duration::from_millis(defaults.auto_commit_interval_ms),
-            isolation_level: body.isolation_level.unwrap_or(defaults.isolation_level),
+            isolation_level,
             key_format: format,
             value_format: format,
             assignment_strategy: state.config.kafka.assignment_strategy,
@@ -280,7 +291,10 @@ pub(super) fn is_subscribed(session: &LocalSession) -> bool {
     !is_assigned(session) && (spec.options.selector.is_some() || !spec.topics.is_empty())
 }
 
-const EXCLUSIVE: &str = "Topics, a pattern and assigned partitions exclude each other: send one of them, and DELETE the subscription before you change to partitions or from them.";
+fn exclusive() -> Problem {
+    let detail = "Topics, a pattern and assigned partitions exclude each other: send one of them, and DELETE the subscription before you change to partitions or from them.";
+    illegal_state(detail).for_strimzi(409)
+}
 
 #[derive(Deserialize)]
 struct SubscribeBody {
@@ -302,16 +316,18 @@ pub(super) async fn subscribe(request: &mut RequestContext) -> Result<Reply, Pro
     let body: SubscribeBody = read(request).await?;
     let names: Vec<TopicName> = body.topics.iter().flatten().cloned().collect();
     let selector = match body.topic_pattern {
-        Some(_) if !names.is_empty() => return Err(illegal_state(EXCLUSIVE)),
+        Some(_) if !names.is_empty() => return Err(exclusive()),
         Some(pattern) => {
             compile_pattern(&pattern).map_err(|it| invalid_field("topic_pattern", it))?;
             Some(TopicSelector::Pattern(pattern))
         }
-        None if body.topics.is_none() || names.len() > MAX_SESSION_TOPICS => {
-            return Err(invalid_field(
-                "topics",
-                format!("or topic_pattern is required, with at most {MAX_SESSION_TOPICS} topics"),
-            ));
+        None if body.topics.is_none() => {
+            let problem = invalid_field("topics", "or topic_pattern is required");
+            return Err(problem.for_karapace(40903));
+        }
+        None if names.len() > MAX_SESSION_TOPICS => {
+            let message = format!("must have at most {MAX_SESSION_TOPICS} topics");
+            return Err(invalid_field("topics", message));
         }
         None => (!names.is_empty()).then(|| TopicSelector::Names(names.clone())),
     };
@@ -356,7 +372,7 @@ impl OwnerCall for Subscribe {
     async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let session = here.target;
         match &self.selector {
-            Some(_) if is_assigned(session) => Err(illegal_state(EXCLUSIVE).into()),
+            Some(_) if is_assigned(session) => Err(exclusive()),
             Some(_) if session.handle().spec().options.selector == self.selector => Ok(()),
             selector => select(here, selector.clone()).await,
         }
@@ -487,7 +503,7 @@ impl OwnerCall for Assign {
         let handle = session.handle();
         let deadline = here.call.deadline();
         if is_subscribed(session) {
-            return Err(illegal_state(EXCLUSIVE).into());
+            return Err(exclusive());
         }
         if self.partitions.is_empty() {
             return select(here, None).await;

@@ -3,6 +3,7 @@
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata};
 use sluice_kafka::client::require_all;
 
+use super::errors::Numbered;
 use super::input::{Path, is_listed, no_partition};
 use crate::prelude::*;
 
@@ -62,11 +63,12 @@ fn describe(partition: &PartitionMetadata) -> Value {
 }
 
 pub(super) async fn topic(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
-    let partitions: Value = find_partitions(request, &path)
-        .await?
-        .iter()
-        .map(describe)
-        .collect();
+    let found = find_partitions(request, &path).await;
+    let found = found.map_err(|problem| match problem.code {
+        Code::TopicNotFound => problem.for_karapace(40403),
+        _ => problem,
+    })?;
+    let partitions: Value = found.iter().map(describe).collect();
     let configs = request.admin().topic_configs(request.path_topic()?).await?;
     Reply::json(&json!({"name": path.topic, "configs": configs, "partitions": partitions}))
 }

@@ -19,6 +19,8 @@
 //! source.rs     registers the schemas that their requests bring
 //! input.rs      media types, paths and bodies, parsed as leniently as those servers do
 //! errors.rs     the body, the number and the status of an error
+//! strimzi.rs    v2: where the errors of Strimzi's bridge differ
+//! karapace.rs   v2: where those of Karapace differ
 //! ```
 //! The OpenAPI document leaves these routes out: Confluent's describes them, and
 //! `docs/reference/rest-proxy.md` lists them.
@@ -33,16 +35,20 @@ mod consume;
 mod errors;
 mod input;
 mod instances;
+mod karapace;
 mod metadata;
 mod produce;
 mod records;
 mod replicas;
 mod resources;
 mod source;
+mod strimzi;
 #[cfg(test)]
 mod tests;
 mod topic_changes;
 mod writing;
+
+use sluice_types::RestServer;
 
 use crate::prelude::*;
 
@@ -74,12 +80,32 @@ const DIALECT: Dialect = Dialect {
         state.config.rest_proxy.default_api
             || input::accepted_type(headers).is_some_and(|it| it != JSON)
     },
+    configured: |_| None,
+};
+
+static STRIMZI: Dialect = Dialect {
+    error_body: strimzi::body,
+    error_status: strimzi::status,
+    ..DIALECT
+};
+
+static KARAPACE: Dialect = Dialect {
+    error_body: karapace::body,
+    error_status: karapace::status,
+    ..DIALECT
 };
 
 pub(crate) static V2: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
     tag: "REST Proxy v2",
-    dialect: &DIALECT,
+    dialect: &Dialect {
+        configured: |state| match state.config.rest_proxy.effective_server() {
+            RestServer::Confluent => None,
+            RestServer::Strimzi => Some(&STRIMZI),
+            RestServer::Karapace => Some(&KARAPACE),
+        },
+        ..DIALECT
+    },
     routes: &V2_ROUTES,
 };
 

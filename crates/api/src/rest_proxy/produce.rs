@@ -4,10 +4,11 @@
 
 use std::borrow::Cow;
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::USER_AGENT;
 use bytes::Bytes;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use sluice_calls::problem::record_problem;
 use sluice_formats::{SchemaId, needs_schema};
@@ -29,7 +30,7 @@ use crate::prelude::*;
 #[derive(Deserialize)]
 struct Body<'a> {
     #[serde(borrow)]
-    records: Bounded<SentRecord<'a>>,
+    records: Option<Bounded<SentRecord<'a>>>,
     key_schema: Option<String>,
     key_schema_id: Option<Lenient<u32>>,
     value_schema: Option<String>,
@@ -41,11 +42,34 @@ struct Body<'a> {
 struct SentRecord<'a> {
     #[serde(borrow)]
     key: Option<&'a RawValue>,
-    #[serde(borrow)]
+    /// `None` only if the member is missing.
+    #[serde(borrow, default, deserialize_with = "even_if_null")]
     value: Option<&'a RawValue>,
     partition: Option<Lenient<PartitionNumber>>,
     timestamp: Option<Lenient<i64>>,
     headers: Option<Bounded<Header>>,
+}
+
+fn even_if_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<&'de RawValue>, D::Error> {
+    Deserialize::deserialize(json).map(Some)
+}
+
+impl SentRecord<'_> {
+    /// Refuses what does not fit the schema of Strimzi's bridge, and would write another record than
+    /// the client may have meant.
+    fn check_for_strimzi(&self, in_path: Option<Partition>) -> Result<(), Problem> {
+        let problem = if self.value.is_none() {
+            invalid_field("value", "is required: send null for a tombstone")
+        } else if in_path.is_some() && self.partition.is_some() {
+            invalid_field(
+                "partition",
+                "cannot be combined with a partition in the path",
+            )
+        } else {
+            return Ok(());
+        };
+        Err(problem.for_strimzi(400))
+    }
 }
 
 pub(super) struct Produce {
@@ -62,12 +86,13 @@ impl Input for Produce {
         let partition = path_partition(request)?;
         let (body, mut buffered) = request.read_records().await?;
         let format = sent_format(request.headers());
+        let server = request.state().config.rest_proxy.effective_server();
         let name = topic.clone();
         let part_records = request.state().config.limits.produce_records;
         let mut of_records = buffered.begin_more();
         let parsing = parse_body(body, &buffered, move |body| {
             let _while_parsing = reserve_for_many(body, part_records, &mut of_records)?;
-            Ok((parse(body, &name, partition, format)?, of_records))
+            Ok((parse(body, &name, partition, format, server)?, of_records))
         });
         let ((records, sources), mut of_records) = parsing.await?;
         buffered.merge(&mut of_records);
@@ -133,16 +158,22 @@ fn parse(
     topic: &TopicName,
     partition: Option<Partition>,
     format: Format,
+    server: RestServer,
 ) -> Result<(Vec<ProducerRecord>, [Source; 2]), Problem> {
     let body: Body<'_> = serde_json::from_slice(bytes).map_err(|error| invalid_body(&error))?;
-    let count = body.records.0.len();
+    let sent_records = body.records.map(|it| it.0).unwrap_or_default();
+    let count = sent_records.len();
     let mut header_count = 0;
     if count == 0 {
         return Err(invalid_field("records", "must have a record"));
     }
     let slice = |text: &RawValue| bytes.slice_ref(text.get().as_bytes());
     let mut records = Vec::with_capacity(count);
-    for sent in body.records.0 {
+    for sent in sent_records {
+        if server == RestServer::Strimzi {
+            sent.check_for_strimzi(partition)?;
+        }
+        let in_record = sent.partition.map(|it| it.0.0);
         let headers = decode_headers(sent.headers)?;
         header_count += headers.len();
         // For Kafka's clients, 0 means the current time.
@@ -151,8 +182,11 @@ fn parse(
         }
         records.push(ProducerRecord {
             key: sent.key.map(slice),
-            value: sent.value.map(slice),
-            partition: partition.or(sent.partition.map(|it| it.0.0)),
+            value: sent.value.filter(|it| it.get() != "null").map(slice),
+            partition: match server {
+                RestServer::Confluent | RestServer::Strimzi => partition.or(in_record),
+                RestServer::Karapace => in_record.or(partition),
+            },
             timestamp: sent.timestamp.map(|it| Timestamp::from_millis(it.0)),
             headers,
             ..ProducerRecord::default()
@@ -196,23 +230,40 @@ fn parse(
     Ok((records, sources))
 }
 
+/// The outcome of a record. It has only the members that it has with the replaced server, because
+/// the parsers of its clients may refuse others.
 #[derive(Serialize)]
-struct Entry {
-    partition: Option<Partition>,
-    offset: Option<Offset>,
-    #[serde(flatten)]
-    error: Option<EntryError>,
-}
-
-#[derive(Default, Serialize)]
-struct EntryError {
-    error_code: Option<u64>,
-    error: Option<Cow<'static, str>>,
+#[serde(untagged)]
+enum Entry {
+    Confluent {
+        partition: Option<Partition>,
+        offset: Option<Offset>,
+        error_code: Option<u64>,
+        error: Option<Cow<'static, str>>,
+    },
+    Written {
+        partition: Partition,
+        offset: Offset,
+    },
+    StrimziError {
+        error_code: u64,
+        message: Cow<'static, str>,
+    },
+    KarapaceError {
+        error_code: u64,
+        error: Cow<'static, str>,
+    },
 }
 
 #[derive(Serialize)]
 struct Response {
     offsets: Vec<Entry>,
+    #[serde(flatten)]
+    schemas: Option<SchemaIds>,
+}
+
+#[derive(Serialize)]
+struct SchemaIds {
     key_schema_id: Option<u32>,
     value_schema_id: Option<u32>,
 }
@@ -257,8 +308,7 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     drop(converter);
     let outcomes = send(request, &topic, records, input.buffered).await?;
     let config = &request.state().config;
-    // Only Confluent's entries have `"error": null`.
-    let has_nulls = config.rest_proxy.effective_server() == RestServer::Confluent;
+    let server = config.rest_proxy.effective_server();
     let has_many = outcomes.len() > config.limits.produce_records;
     // So many sentences would be far larger than the request.
     let describe = |error: &RecordError| {
@@ -272,7 +322,7 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
         Vec::from_iter(
             outcomes
                 .iter()
-                .map(|outcome| entry(outcome, describe, has_nulls)),
+                .map(|outcome| entry(outcome, describe, server)),
         )
     };
     let errors = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
@@ -304,16 +354,30 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
         });
     }
     let [key_schema_id, value_schema_id] = encodings.map(Encoding::schema_number);
-    let response = if is_fluent_bit(request) {
-        Reply::json(&json!({"written": written, "failed": failed}))?
-    } else {
-        Reply::json(&Response {
-            offsets: offsets(),
-            key_schema_id,
-            value_schema_id,
-        })?
+    let schemas = SchemaIds {
+        key_schema_id,
+        value_schema_id,
+    };
+    let with_entries = |schemas| {
+        let offsets = offsets();
+        Reply::json(&Response { offsets, schemas })
+    };
+    let response = match server {
+        _ if is_fluent_bit(request) => Reply::json(&json!({"written": written, "failed": failed}))?,
+        RestServer::Strimzi if failed == 0 && is_async(request) => Reply::no_content(),
+        RestServer::Strimzi => with_entries(None)?,
+        RestServer::Karapace if failed > 0 => {
+            with_entries(Some(schemas))?.with_status(StatusCode::UNPROCESSABLE_ENTITY)
+        }
+        RestServer::Confluent | RestServer::Karapace => with_entries(Some(schemas))?,
     };
     Ok(response.with_record_count(written))
+}
+
+/// Returns whether a client of Strimzi's bridge expects no entries.
+fn is_async(request: &RequestContext) -> bool {
+    let mut parameters = form_urlencoded::parse(request.query().0.as_bytes());
+    parameters.any(|(name, value)| name == "async" && value.eq_ignore_ascii_case("true"))
 }
 
 /// Fluent Bit ignores the entries, and sends a batch again if its response has more than 4 KB.
@@ -325,16 +389,33 @@ fn is_fluent_bit(request: &RequestContext) -> bool {
 fn entry(
     outcome: &RecordOutcome,
     describe: impl Fn(&RecordError) -> Cow<'static, str>,
-    has_nulls: bool,
+    server: RestServer,
 ) -> Entry {
-    let written = outcome.as_ref().ok();
-    let error = outcome.as_ref().err().map(|error| EntryError {
-        error_code: Some(if can_pass(error) { RETRIABLE } else { REFUSED }),
-        error: Some(describe(error)),
-    });
-    Entry {
-        partition: written.map(|it| it.partition),
-        offset: written.map(|it| it.offset),
-        error: error.or(has_nulls.then(EntryError::default)),
+    match (outcome, server) {
+        (_, RestServer::Confluent) => {
+            let written = outcome.as_ref().ok();
+            let error = outcome.as_ref().err();
+            Entry::Confluent {
+                partition: written.map(|it| it.partition),
+                offset: written.map(|it| it.offset),
+                error_code: error.map(|error| if can_pass(error) { RETRIABLE } else { REFUSED }),
+                error: error.map(describe),
+            }
+        }
+        (Ok(written), _) => Entry::Written {
+            partition: written.partition,
+            offset: written.offset,
+        },
+        (Err(error), RestServer::Strimzi) => Entry::StrimziError {
+            error_code: match error {
+                RecordError::TopicNotFound | RecordError::PartitionNotFound(_) => 404,
+                _ => 500,
+            },
+            message: describe(error),
+        },
+        (Err(error), RestServer::Karapace) => Entry::KarapaceError {
+            error_code: if can_pass(error) { 2 } else { 1 },
+            error: describe(error),
+        },
     }
 }

@@ -13,12 +13,15 @@ use sluice_calls::problem::{kafka_timeout, record_problem};
 use sluice_formats::{SchemaError, SchemaId, SchemaRef, needs_schema};
 use sluice_http::input::record_stream::RecordStream;
 use sluice_kafka::{Converter, ProduceRequest, ProducerRecord};
+use sluice_runtime::Deadline;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::errors::v3_body;
-use super::input::{Bounded, EmbeddedFormat, Lenient, PartitionNumber, format_name, invalid_body};
+use super::input::{
+    Bounded, EmbeddedFormat, Lenient, PartitionNumber, SentTime, format_name, invalid_body,
+};
 use super::source::{Source, find_refusal};
 use super::writing::{
     Encoding, Header, check_subject, convert, converter, decode_headers, payload_bytes, send,
@@ -31,6 +34,10 @@ use crate::produce::schema_choice::{is_own_subject, subject_right};
 const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
 /// How long one record of a stream may take to arrive.
 const MAX_RECORD_TIME: Duration = Duration::from_secs(30);
+/// How long a record waits for the number of its schema's version, which only its line needs.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stream can have one before each record, if it consists of several files.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,7 +48,7 @@ struct SentRecord<'a> {
     key: Option<SentPart<'a>>,
     #[serde(borrow)]
     value: Option<SentPart<'a>>,
-    timestamp: Option<String>,
+    timestamp: Option<Lenient<SentTime>>,
 }
 
 #[derive(Deserialize)]
@@ -78,13 +85,14 @@ impl Input for Produce {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
-        if is_chunked && request.state().config.rest_proxy.full_duplex {
+        let is_full_duplex = request.state().config.rest_proxy.full_duplex;
+        if is_chunked && is_full_duplex && RecordStream::can_read(request.headers()) {
             return Ok(Self { topic, body: None });
         }
         let body = request.read_records().await.map_err(|mut problem| {
             if is_chunked && matches!(problem.code, Code::RequestTimeout | Code::BodyTooLarge) {
                 let hint =
-                    "No record was written. A stream of records needs rest_proxy.full_duplex.";
+                    "No record was written. A stream of records needs rest_proxy.full_duplex, and must be uncompressed UTF-8.";
                 problem.detail = format!("{} {hint}", problem.detail).into();
             }
             problem
@@ -104,7 +112,7 @@ impl Input for Produce {
 pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, Problem> {
     let input: Produce = sluice_http::routing::parse(&mut request).await?;
     let Some((body, buffered)) = &input.body else {
-        let stream = RecordStream::new(request)?;
+        let stream = RecordStream::open(request).await?;
         let (lines, parts) = mpsc::channel(1);
         let streaming = async move {
             if let Err(problem) = write_stream(stream, &input, &lines).await {
@@ -176,7 +184,7 @@ async fn write_stream(
                 "A record has more than {max_bytes} bytes, which ends the stream: raise limits.body_bytes."
             );
             return Err(Problem::new(Code::BodyTooLarge, detail));
-        } else if rest > 0 && splitter.depth == 0 {
+        } else if splitter.depth == 0 && !BYTE_ORDER_MARK.starts_with(&splitter.buffer) {
             break;
         } else if is_new_record {
             // Frees the memory of the earlier records.
@@ -212,6 +220,10 @@ impl Splitter {
             match byte {
                 _ if self.depth == 0 && byte.is_ascii_whitespace() => {
                     self.buffer.advance(1);
+                    continue;
+                }
+                _ if self.depth == 0 && self.buffer.starts_with(BYTE_ORDER_MARK) => {
+                    self.buffer.advance(BYTE_ORDER_MARK.len());
                     continue;
                 }
                 _ if self.depth == 0 && (byte != b'{' || objects.len() == max) => break,
@@ -282,6 +294,7 @@ pub(super) async fn write_each(
         buffered: &buffered,
         converter: converter(request, topic, &buffered, used_bytes),
         versions: HashMap::new(),
+        version_numbers: HashMap::new(),
         refused_ids: HashMap::new(),
         bytes_left: request.state().config.limits.body_bytes,
         headers_left: ProduceRequest::MAX_HEADERS,
@@ -332,6 +345,8 @@ struct Batch<'a> {
     converter: Result<Converter, Problem>,
     /// The ids of versions of subjects, for which the node has no cache.
     versions: HashMap<(String, u32), SchemaId>,
+    /// The versions that ids are in subjects. The node caches only those that it has found.
+    version_numbers: HashMap<(SchemaId, String), Option<u32>>,
     /// The ids that cannot be used with a subject. The node caches only those that can.
     refused_ids: HashMap<(SchemaId, String), Problem>,
     bytes_left: usize,
@@ -355,14 +370,13 @@ impl Batch<'_> {
             key: data(&sent.key),
             value: data(&sent.value),
             partition: sent.partition_id.map(|it| it.0.0),
-            timestamp: sent.timestamp.as_deref().map(parse_time).transpose()?,
+            timestamp: sent.timestamp.map(|it| record_time(it.0)).transpose()?,
             headers,
             ..ProducerRecord::default()
         };
-        let sources = [
-            self.source("key", sent.key).await?,
-            self.source("value", sent.value).await?,
-        ];
+        let (key_source, key_subject) = self.source("key", sent.key).await?;
+        let (value_source, value_subject) = self.source("value", sent.value).await?;
+        let sources = [key_source, value_source];
         let request = self.request;
         let mut records = vec![record];
         let refusal = find_refusal(request, self.topic, &sources, &mut records, self.buffered);
@@ -389,36 +403,68 @@ impl Batch<'_> {
                 "With the records before it, this one has too many bytes or headers: send fewer at a time, or raise limits.body_bytes.",
             )
         })?;
-        let describe = |bytes: &Option<Bytes>, encoding: Encoding| {
-            let format = format_name(encoding.format).to_uppercase();
-            match (bytes, encoding.schema_number()) {
-                (None, _) => Value::Null,
-                (Some(bytes), None) => json!({"type": format, "size": bytes.len()}),
-                (Some(bytes), Some(id)) => {
-                    json!({"type": format, "size": bytes.len(), "schema_id": id})
-                }
-            }
-        };
         let parts = [
-            describe(&record.key, encodings[0]),
-            describe(&record.value, encodings[1]),
+            self.describe(&record.key, key, key_subject).await,
+            self.describe(&record.value, value, value_subject).await,
         ];
         Ok((record, parts))
     }
 
-    async fn source(&mut self, name: &str, part: Option<SentPart<'_>>) -> Result<Source, Problem> {
+    /// Describes a key or a value for its line of the response.
+    async fn describe(
+        &mut self,
+        bytes: &Option<Bytes>,
+        encoding: Encoding,
+        subject: Option<String>,
+    ) -> Value {
+        let Some(bytes) = bytes else {
+            return Value::Null;
+        };
+        let format = format_name(encoding.format).to_uppercase();
+        let mut described = json!({"type": format, "size": bytes.len()});
+        if let Some(id) = encoding.schema_number() {
+            described["schema_id"] = id.into();
+        }
+        if let Some((id, subject)) = encoding.schema.zip(subject) {
+            if let Some(version) = self.version_number(id, &subject).await {
+                described["schema_version"] = version.into();
+            }
+            described["subject"] = subject.into();
+        }
+        described
+    }
+
+    /// Returns `None` if the schema registry does not tell, which is no reason to refuse a record.
+    async fn version_number(&mut self, id: SchemaId, subject: &str) -> Option<u32> {
+        let key = (id, subject.to_owned());
+        if let Some(known) = self.version_numbers.get(&key) {
+            return *known;
+        }
+        let deadline = self.request.times().work_deadline;
+        let deadline = deadline.min(Deadline::after(VERSION_TIMEOUT));
+        let registry = self.request.schemas()?;
+        let found = registry.version_in_subject(id, subject, deadline).await;
+        let version = found.ok().flatten();
+        self.version_numbers.insert(key, version);
+        version
+    }
+
+    /// Returns how a key or a value is written, and the subject of its schema.
+    async fn source(
+        &mut self,
+        name: &str,
+        part: Option<SentPart<'_>>,
+    ) -> Result<(Source, Option<String>), Problem> {
+        let without_schema = |format| {
+            let schema = None;
+            Ok((Source::Known(Encoding { format, schema }), None))
+        };
         let Some(part) = part.filter(|part| part.data.is_some()) else {
-            return Ok(Source::Known(Encoding {
-                format: Format::Binary,
-                schema: None,
-            }));
+            return without_schema(Format::Binary);
         };
         let format = part.r#type.map(|it| it.0.0);
         if let Some(format) = format.filter(|format| !needs_schema(*format)) {
-            return Ok(Source::Known(Encoding {
-                format,
-                schema: None,
-            }));
+            return without_schema(format);
         }
         let request = self.request;
         let deadline = self.request.times().work_deadline;
@@ -482,7 +528,7 @@ impl Batch<'_> {
         }
         let schema = match (id, part.schema, part.schema_version) {
             (Some(id), _, _) => {
-                let key = (id, subject);
+                let key = (id, subject.clone());
                 if !self.refused_ids.contains_key(&key)
                     && let Err(problem) = check_subject(request, name, id, &key.1).await
                 {
@@ -504,12 +550,15 @@ impl Batch<'_> {
                     register_schemas: vec![&subject],
                     ..RequiredRights::default()
                 })?;
-                return Ok(Source::new_schema(subject, format, text));
+                let source = Source::new_schema(subject.clone(), format, text);
+                return Ok((source, Some(subject)));
             }
             (None, None, Some(Lenient(version))) => {
                 let key = (subject.clone(), version);
                 if !self.versions.contains_key(&key) {
-                    let found = registry.find_version(subject, version, deadline).await;
+                    let found = registry
+                        .find_version(subject.clone(), version, deadline)
+                        .await;
                     let id = found.map_err(unusable)?.id();
                     self.versions.insert(key.clone(), id);
                 }
@@ -518,19 +567,21 @@ impl Batch<'_> {
             (None, None, None) => latest,
         };
         let found = registry.find(&schema, deadline).await.map_err(unusable)?;
-        Ok(Source::Known(Encoding {
+        let encoding = Encoding {
             format: format.unwrap_or(found.format()),
             schema: Some(found.id()),
-        }))
+        };
+        Ok((Source::Known(encoding), Some(subject)))
     }
 }
 
-fn parse_time(text: &str) -> Result<Timestamp, Problem> {
-    let time = Timestamp::parse_rfc3339(text).filter(|time| time.as_millis() > 0);
-    time.ok_or_else(|| {
-        invalid_field(
+/// For Kafka's clients, 0 means the current time.
+fn record_time(SentTime(time): SentTime) -> Result<Timestamp, Problem> {
+    if time.as_millis() == 0 {
+        return Err(invalid_field(
             "timestamp",
-            "must be an RFC 3339 time, such as 2024-01-06T10:40:00Z",
-        )
-    })
+            "must be after the start of 1970",
+        ));
+    }
+    Ok(time)
 }

@@ -4,11 +4,11 @@
 
 mod json_key;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use bytes::Bytes;
 use serde::Deserialize;
-use sluice_formats::{JsonDialect, SchemaChoice, SchemaError, SchemaId, SchemaRef, Serializer};
+use sluice_formats::{
+    JsonDialect, SchemaChoice, SchemaError, SchemaId, SchemaRef, Serializer, decode_base64,
+};
 use sluice_kafka::{
     Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome, RefusedRecords,
 };
@@ -32,9 +32,7 @@ pub(super) struct Header {
 pub(super) fn decode_headers(sent: Option<Bounded<Header>>) -> Result<RecordHeaders, Problem> {
     let mut headers = RecordHeaders::default();
     for Header { key, value } in sent.into_iter().flat_map(|sent| sent.0) {
-        let value = value
-            .map(|text| STANDARD_PAD_INDIFFERENT.decode(text))
-            .transpose();
+        let value = value.map(|text| decode_base64(&text)).transpose();
         let value = value.map_err(|_| {
             Problem::new(Code::InvalidBase64, "The value of a header is not base64.")
         })?;
@@ -52,17 +50,14 @@ pub(super) async fn check_subject(
 ) -> Result<(), Problem> {
     let registry = request.schemas();
     let registry = registry.ok_or_else(schema_registry_not_configured)?;
-    let found = registry.is_in_subject(id, subject, request.times().work_deadline);
-    if found.await.map_err(|error| unusable_schema(part, error))? {
+    let found = registry.version_in_subject(id, subject, request.times().work_deadline);
+    let version = found.await.map_err(|error| unusable_schema(part, error))?;
+    if version.is_some() {
         return Ok(());
     }
     let detail =
         format!("The schema {id} for the {part} is not a version of the subject {subject}.");
-    let problem = Problem::new(Code::SchemaNotFound, detail);
-    Err(match request.state().config.rest_proxy.effective_server() {
-        RestServer::Karapace => problem,
-        RestServer::Confluent | RestServer::Strimzi => problem.numbered(42207),
-    })
+    Err(Problem::new(Code::SchemaNotFound, detail).numbered(42207))
 }
 
 pub(super) fn unusable_schema(part: &str, error: SchemaError) -> Problem {

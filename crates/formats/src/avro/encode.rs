@@ -1,7 +1,5 @@
 //! Converts JSON to Avro data, according to a schema.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use sluice_runtime::work;
 use uuid::Uuid;
 
@@ -372,7 +370,7 @@ fn parse_bytes(json: &JsonValue<'_>, source: ValueSource) -> Result<Vec<u8>, Sch
     let text = json.as_str();
     let text = text.ok_or_else(|| SchemaMismatch::expected(what, json))?;
     if matches!(source, ValueSource::Client(JsonDialect::Karapace)) {
-        let bytes = STANDARD.decode(text);
+        let bytes = crate::decode_base64(text);
         return bytes.map_err(|_| SchemaMismatch::new("must be base64"));
     }
     let bytes = text.chars().map(|letter| u8::try_from(letter).ok());

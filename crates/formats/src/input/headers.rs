@@ -3,14 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use base64::Engine;
 use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use sluice_types::RecordHeaders;
 
-use super::{BASE64, json_type_name, parse_string};
+use super::{decode_base64, json_type_name, parse_string};
 use crate::json::is_readable_name;
 
 /// The maximum number of errors that are reported for the headers of one record.
@@ -161,7 +160,7 @@ impl HeadersVisitor {
         match text.map(|text| (text, parse_string(text.as_bytes()))) {
             None => self.headers.push(name.as_bytes(), None),
             Some((_, Some(value))) if is_base64 || self.binary_names.contains(name) => {
-                match BASE64.decode(value.as_bytes()) {
+                match decode_base64(&value) {
                     Ok(bytes) => self.headers.push(name.as_bytes(), Some(&bytes)),
                     Err(_) => self.add_error(path(), "must be base64 in the standard alphabet"),
                 }

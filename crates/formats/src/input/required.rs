@@ -80,11 +80,11 @@ impl RequiredSubject {
         }
         match self
             .registry
-            .is_in_subject(id, &self.subject, deadline)
+            .version_in_subject(id, &self.subject, deadline)
             .await
         {
-            Ok(true) => self.registry.by_id(id, deadline).await,
-            Ok(false) | Err(SchemaError::NotFound) => Err(SchemaError::Unusable(self.refusal())),
+            Ok(Some(_)) => self.registry.by_id(id, deadline).await,
+            Ok(None) | Err(SchemaError::NotFound) => Err(SchemaError::Unusable(self.refusal())),
             Err(error) => Err(error),
         }
     }

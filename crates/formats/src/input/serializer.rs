@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use base64::Engine;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -12,7 +11,7 @@ use sluice_types::{Format, RecordHeaders, TopicName};
 use tokio::time::timeout;
 
 use super::required::{Checker, RequiredSubject};
-use super::{BASE64, json_type_name, parse_string};
+use super::{decode_base64, json_type_name, parse_string};
 use crate::schema::{Codec, Framed, Part, SchemaType, encode_guarded, shorten, wire_prefix};
 use crate::worker::{Encoding, Source, WorkerError};
 use crate::{
@@ -405,7 +404,7 @@ impl Serializer {
         let what = self.part.name;
         let string =
             |format| parse_string(text).ok_or_else(|| not_a_string_error(text, what, format));
-        let binary = || match BASE64.decode(string("binary")?.as_bytes()) {
+        let binary = || match decode_base64(&string("binary")?) {
             Ok(bytes) => Ok(Cow::Owned(bytes)),
             Err(_) => Err(SerializeError::InvalidBase64(what)),
         };

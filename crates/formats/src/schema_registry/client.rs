@@ -152,15 +152,16 @@ impl SchemaRegistryClient {
         self.send(Call::GetIfSupported(&path)).await
     }
 
-    /// Returns whether a version of the subject has this id.
-    pub(super) async fn is_in_subject(
+    /// Returns the number of the subject's version that has this id, if there is one.
+    pub(super) async fn version_in_subject(
         &self,
         id: SchemaId,
         subject: &str,
-    ) -> Result<bool, SchemaError> {
+    ) -> Result<Option<u32>, SchemaError> {
         #[derive(Deserialize)]
         struct Version {
             subject: String,
+            version: u32,
         }
 
         let SchemaId::Number(number) = id else {
@@ -172,13 +173,14 @@ impl SchemaRegistryClient {
                 references: document.references.unwrap_or_default(),
             };
             let version = self.find_version(subject, &type_name, &schema).await?;
-            return Ok(version.is_some());
+            return Ok(version.and_then(|document| document.version));
         };
         let path = format!("schemas/ids/{number}/versions");
         let versions: Vec<Version> = self.send(Call::Get(&path)).await?;
         // If the URL of the registry has a context, subjects begin with it.
         let is_same = |known: &str| known[context_of(known).map_or(0, str::len)..] == *subject;
-        Ok(versions.iter().any(|version| is_same(&version.subject)))
+        let of_subject = versions.iter().filter(|it| is_same(&it.subject));
+        Ok(of_subject.map(|it| it.version).max())
     }
 
     /// Returns the version of a subject that has this schema, if there is one.

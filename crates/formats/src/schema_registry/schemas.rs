@@ -30,7 +30,8 @@ use crate::schema::{
 use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
 pub use registration::{Registration, RegistrationError, SchemaDraft};
 
-/// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one.
+/// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one,
+/// and `registered` and `versions` another.
 const SMALL_CACHE_DIVISOR: u64 = 64;
 /// What an entry of a small cache needs, besides its subject.
 const SMALL_ENTRY_BYTES: usize = 400;
@@ -175,9 +176,11 @@ struct CachedSchemaRegistryInner {
     /// The last version of each subject that the schema registry has returned, without a time
     /// limit. It is used while the registry cannot be reached.
     last_known: Cache<String, Version>,
-    /// The fingerprints of what this node has registered, or has found in a subject. Clients send
-    /// their schema or its id with every request.
+    /// The fingerprints of what this node has registered. Clients send their schema with every
+    /// request.
     registered: Cache<u64, SchemaId>,
+    /// The numbers of versions, by the hash of their id and subject.
+    versions: Cache<u64, u32>,
     /// The record names of the schemas that clients have sent, by their fingerprints.
     record_names: Cache<u64, Option<Arc<str>>>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
@@ -259,7 +262,8 @@ impl CachedSchemaRegistry {
                 .time_to_live(config.latest_ttl)
                 .build(),
             last_known: small_cache(config, String::len).build(),
-            registered: small_cache(config, |_| 0).build(),
+            registered: small_cache(config, |_| 0).max_capacity(half_part).build(),
+            versions: small_cache(config, |_| 0).max_capacity(half_part).build(),
             record_names: small_cache(config, |_| MAX_NAME_BYTES)
                 .max_capacity(half_part)
                 .build(),
@@ -423,29 +427,29 @@ impl CachedSchemaRegistry {
         Box::pin(self.run_until(async move { inner.client.get(&query).await }, deadline))
     }
 
-    /// Returns whether a version of the subject has this id. Only `true` is cached.
+    /// Returns the version of the subject that has this id, if there is one. `None` is not cached.
     ///
     /// # Errors
     /// Those of [`find`](Self::find).
-    pub fn is_in_subject<'a>(
+    pub fn version_in_subject<'a>(
         &'a self,
         id: SchemaId,
         subject: &'a str,
         deadline: Deadline,
-    ) -> BoxFuture<'a, Result<bool, SchemaError>> {
+    ) -> BoxFuture<'a, Result<Option<u32>, SchemaError>> {
         Box::pin(async move {
-            let key = self.inner.hasher.hash_one((id, subject));
-            if self.inner.registered.get(&key).await.is_some() {
-                return Ok(true);
+            let key = self.inner.version_key(id, subject);
+            if let Some(version) = self.inner.versions.get(&key).await {
+                return Ok(Some(version));
             }
             let inner = Arc::clone(&self.inner);
             let name = subject.to_owned();
-            let asking = async move { inner.client.is_in_subject(id, &name).await };
-            let is_found = self.run_until(asking, deadline).await?;
-            if is_found {
-                self.inner.registered.insert(key, id).await;
+            let asking = async move { inner.client.version_in_subject(id, &name).await };
+            let found = self.run_until(asking, deadline).await?;
+            if let Some(version) = found {
+                self.inner.versions.insert(key, version).await;
             }
-            Ok(is_found)
+            Ok(found)
         })
     }
 
@@ -762,7 +766,17 @@ impl CachedSchemaRegistryInner {
 
     async fn fetch_latest(&self, subject: &str) -> Result<Version, SchemaError> {
         let query = SchemaQuery::Version(subject.to_owned(), None);
-        self.version(&self.client.get(&query).await?)
+        let document = self.client.get(&query).await?;
+        let latest = self.version(&document)?;
+        if let Some(number) = document.version {
+            let key = self.version_key(latest.id, subject);
+            self.versions.insert(key, number).await;
+        }
+        Ok(latest)
+    }
+
+    fn version_key(&self, id: SchemaId, subject: &str) -> u64 {
+        self.hasher.hash_one((id, subject))
     }
 
     /// Whether this was not logged recently. It counts as logged from now on.

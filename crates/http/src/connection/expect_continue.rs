@@ -9,6 +9,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -59,6 +60,16 @@ pub async fn start(
     let started = Request::new();
     started.extensions_mut().insert(StartedResponse(responding));
     Ok(started)
+}
+
+/// Asks the client for the body, without waiting for it. A handler that responds before it reads the
+/// body must do this first: after a final status, a waiting client sends none.
+pub(crate) async fn ask_for_body(body: Payload) -> Payload {
+    let mut body = body.peekable();
+    Pin::new(&mut body).peek().now_or_never();
+    // Only then does `start` see that the body is needed.
+    yield_now().await;
+    Payload::from(body.boxed_local())
 }
 
 /// Serves a request, or finishes one that [`start`] has returned.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use actix_web::dev::Payload;
-use actix_web::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderMap};
+use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderMap};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use serde_json::Value;
 use sluice_runtime::{Reservation, work};
 
-use super::json::parse;
+use super::charset::Charset;
+use super::decompress::BodyCodec;
 use crate::api_definition::Dialect;
 use sluice_calls::problem::{Code, Problem, body_too_large, truncated_body};
 
@@ -20,21 +20,33 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The smallest reservation for a body whose length is declared, unless the body is shorter.
 const MIN_RESERVED_BYTES: usize = 64 << 10;
 
-/// Parses a body as JSON. Returns `None` if it is empty.
+/// The body of a request that writes records.
+pub struct DecodedBody {
+    /// The bytes that the client has sent, after decompression.
+    pub bytes: Bytes,
+    /// The same in UTF-8, if the reader has asked for text.
+    pub text: Bytes,
+    /// The memory of both, which counts in the producers' budget until this is dropped.
+    pub buffered_bytes: Reservation,
+}
+
+/// Returns the JSON text in a body without records.
 ///
 /// # Errors
-/// 415 if the body is not declared as uncompressed JSON, 400 if it is not JSON, 422 if a number in
-/// it is too large.
-pub(crate) fn parse_json_body(
-    body: &[u8],
+/// 415 if the body is not declared as uncompressed JSON, 400 if it is not valid in its charset.
+pub(crate) fn json_text(
+    body: &Bytes,
     headers: &HeaderMap,
     dialect: &Dialect,
-) -> Result<Option<Value>, Problem> {
-    if body.is_empty() {
-        return Ok(None);
-    }
+) -> Result<Bytes, Problem> {
     check_content_type(headers, dialect)?;
-    parse(body).map(Some)
+    if BodyCodec::of(headers)?.is_some() {
+        return Err(Problem::new(
+            Code::UnsupportedMediaType,
+            "Only a body that writes records can be compressed: send this one without Content-Encoding.",
+        ));
+    }
+    Charset::declared(headers)?.decode(body)
 }
 
 /// Parses a body. A large one is parsed on the pool, as the principal for whom it is `counted`.
@@ -126,7 +138,7 @@ pub(crate) async fn discard_rest(payload: &mut Payload, limit: usize) {
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, rest).await;
 }
 
-/// Refuses a body that is not declared as uncompressed JSON. `Content-Type` can be absent.
+/// Refuses a body that is not declared as JSON. `Content-Type` can be absent.
 pub(crate) fn check_content_type(headers: &HeaderMap, dialect: &Dialect) -> Result<(), Problem> {
     if let Some(value) = headers.get(CONTENT_TYPE) {
         let text = String::from_utf8_lossy(value.as_bytes());
@@ -139,13 +151,6 @@ pub(crate) fn check_content_type(headers: &HeaderMap, dialect: &Dialect) -> Resu
                 format!("The Content-Type of the body is {content_type:?}: send {accepted}."),
             ));
         }
-    }
-    let encoding = headers.get(CONTENT_ENCODING).map(|value| value.as_bytes());
-    if encoding.is_some_and(|encoding| !encoding.eq_ignore_ascii_case(b"identity")) {
-        return Err(Problem::new(
-            Code::UnsupportedMediaType,
-            "The body is compressed: send it uncompressed, without Content-Encoding.",
-        ));
     }
     Ok(())
 }

@@ -4,12 +4,12 @@ use std::io::{self, Read};
 
 use actix_web::http::header::{CONTENT_ENCODING, HeaderMap};
 use bytes::Bytes;
-use flate2::bufread::MultiGzDecoder;
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use sluice_runtime::Reservation;
 use sluice_types::Limit;
 
-use sluice_calls::problem::body_too_large;
-use sluice_calls::problem::{Code, Problem};
+use super::charset::Charset;
+use sluice_calls::problem::{Code, Problem, body_too_large};
 
 /// How many bytes are decompressed before the limits are checked again.
 const STEP_BYTES: u64 = 64 << 10;
@@ -20,25 +20,31 @@ const MAX_WINDOW_LOG: u32 = 23;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BodyCodec {
     Gzip,
+    Deflate,
     Zstd,
 }
 
 impl BodyCodec {
-    /// Returns the codec in `Content-Encoding`; `None` if the body is not compressed.
+    /// Returns the codec in `Content-Encoding`; `None` if the body is not compressed. Many clients
+    /// put the name of a charset there, which other servers ignore.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        let values: Vec<_> = headers
-            .get_all(CONTENT_ENCODING)
-            .map(|it| it.as_bytes())
-            .collect();
-        match &values.join(&b',').to_ascii_lowercase()[..] {
-            b"" | b"identity" => Ok(None),
-            b"gzip" | b"x-gzip" => Ok(Some(Self::Gzip)),
-            b"zstd" => Ok(Some(Self::Zstd)),
-            _ => Err(Problem::new(
-                Code::UnsupportedMediaType,
-                "The Content-Encoding of the body is not supported: send gzip or zstd, or none.",
-            )),
+        let mut codec = None;
+        let values = headers.get_all(CONTENT_ENCODING);
+        for name in values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')) {
+            let name = String::from_utf8_lossy(name.trim_ascii()).to_ascii_lowercase();
+            codec = match (name.as_str(), codec) {
+                ("" | "identity", _) => codec,
+                (name, _) if Charset::named(name).is_some() => codec,
+                ("gzip" | "x-gzip", None) => Some(Self::Gzip),
+                ("deflate", None) => Some(Self::Deflate),
+                ("zstd", None) => Some(Self::Zstd),
+                _ => {
+                    let detail = "The Content-Encoding of the body is not supported: send one of gzip, deflate and zstd, or none.";
+                    return Err(Problem::new(Code::UnsupportedMediaType, detail));
+                }
+            };
         }
+        Ok(codec)
     }
 
     /// Decompresses at most `limit` bytes, and adds them to `charge`. Blocks.
@@ -74,6 +80,7 @@ impl BodyCodec {
     fn decoder(self, body: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         Ok(match self {
             Self::Gzip => Box::new(MultiGzDecoder::new(body)),
+            Self::Deflate => Box::new(ZlibDecoder::new(body)),
             Self::Zstd => {
                 let mut decoder = zstd::Decoder::with_buffer(body)?;
                 decoder.window_log_max(MAX_WINDOW_LOG)?;

@@ -3,6 +3,7 @@
 //! All errors of a request are reported at once, up to a hundred.
 
 pub mod body;
+pub mod charset;
 pub(crate) mod decompress;
 mod fields;
 #[cfg(test)]

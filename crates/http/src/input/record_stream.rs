@@ -2,6 +2,7 @@
 //! limits and the access rules apply to each part as they do to a whole request.
 
 use actix_web::dev::Payload;
+use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -11,7 +12,10 @@ use sluice_runtime::Reservation;
 use sluice_types::Limit;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::connection::expect_continue::ask_for_body;
 use crate::input::body::check_content_type;
+use crate::input::charset::Charset;
+use crate::input::decompress::BodyCodec;
 use crate::request::context::{RequestContext, request_timeout};
 use sluice_calls::problem::{Code, Problem, shutting_down};
 
@@ -24,9 +28,17 @@ pub struct RecordStream {
 }
 
 impl RecordStream {
+    /// Returns whether a body can be read in parts. One that must be decoded is read as a whole.
+    pub fn can_read(headers: &HeaderMap) -> bool {
+        matches!(BodyCodec::of(headers), Ok(None))
+            && Charset::declared(headers).is_ok_and(|charset| charset == Charset::UTF_8)
+    }
+
+    /// Opens a body that it [can read](Self::can_read).
+    ///
     /// # Errors
-    /// 415 if the body is not declared as uncompressed JSON.
-    pub fn new(mut request: RequestContext) -> Result<Self, Problem> {
+    /// 415 if the body is not declared as JSON.
+    pub async fn open(mut request: RequestContext) -> Result<Self, Problem> {
         check_content_type(request.headers(), request.dialect)?;
         // A stream is mostly idle, and reads no further records while it writes.
         request.gate.open = None;
@@ -39,7 +51,7 @@ impl RecordStream {
             }
         };
         Ok(Self {
-            payload: request.take_payload(),
+            payload: ask_for_body(request.take_payload()).await,
             end: end.boxed_local(),
             operation: Operation {
                 action: AuditedAction::Produce,

@@ -17,14 +17,15 @@ use sluice_api_types::fields::NoFields;
 use sluice_calls::{AttachedRecords, Call, RequestTimes, TimeLimit};
 use sluice_cluster::sessions::{self, RoutedRequest};
 use sluice_formats::CachedSchemaRegistry;
-use sluice_runtime::Reservation;
+use sluice_runtime::{BlockingError, Reservation, work};
 use sluice_types::{ConsumerId, ConsumerName, Limit, TopicName};
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use crate::api_definition::Dialect;
 use crate::connection::SendState;
-use crate::input::body::{check_content_type, parse_json_body, read_body_reserving};
+use crate::input::body::{DecodedBody, check_content_type, json_text, read_body_reserving};
+use crate::input::charset::Charset;
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, json, parse_path_topic};
 use crate::request::record::RequestDetails;
@@ -36,7 +37,7 @@ use crate::route::{Effect, Entrance, PortKind, Route};
 use crate::state::AppState;
 use sluice_calls::memory::{BodyReservation, MAX_CONTROL_BODY_BYTES};
 use sluice_calls::overload::Gate;
-use sluice_calls::problem::{Code, Problem, invalid_field, timed_out};
+use sluice_calls::problem::{Code, Problem, body_too_large, invalid_field, timed_out};
 
 /// The header with the id of a request. The id stays the same when the request is forwarded.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -295,10 +296,16 @@ impl RequestContext {
         let is_acknowledgement = self.route.is_acknowledgement();
         let reserve = |bytes| reservation.grow(memory, principal, is_acknowledgement, bytes);
         let body = self.receive_body(payload, limit, reserve).await?;
-        reservation.grow_for_tree(memory, principal, is_acknowledgement, &body)?;
-        let parsed = parse_json_body(&body, self.http.headers(), self.dialect);
+        if body.is_empty() {
+            return Ok(None);
+        }
+        let text = json_text(&body, self.http.headers(), self.dialect)?;
+        if text.len() > limit {
+            return Err(body_too_large(limit));
+        }
+        reservation.grow_for_tree(memory, principal, is_acknowledgement, &text)?;
         self.body_memory = reservation;
-        parsed
+        json::parse(&text).map(Some)
     }
 
     /// Reads the body like [`read_json`](Self::read_json), but a missing body is an error.
@@ -312,38 +319,37 @@ impl RequestContext {
         }
     }
 
-    /// Reads the body of a produce request. Its bytes count in the producers' budget until the
-    /// returned [`Reservation`] is dropped. If the caller has used up its limit, nothing is
-    /// read.
+    /// Reads the body of a produce request, and returns its JSON in UTF-8. That counts in the
+    /// producers' budget until the returned [`Reservation`] is dropped.
     ///
     /// # Errors
-    /// If the body is not declared as JSON, is incomplete, or exceeds a limit.
+    /// Those of [`read_any_body`](Self::read_any_body), and if the body is not declared as JSON.
     pub async fn read_records(&mut self) -> Result<(Bytes, Reservation), Problem> {
         if self.http.headers().contains_key(IDEMPOTENCY_KEY) {
             let message = "is not supported. For a write that is safe to repeat, send writer and sequence in the body of POST /api/transactions";
             return Err(invalid_field(IDEMPOTENCY_KEY, message));
         }
-        let (body, buffered_bytes) = self.read_counted_body(None).await?;
-        if !body.is_empty() {
+        let charset = Charset::declared(self.http.headers())?;
+        let mut body = self.read_any_body(Some(charset)).await?;
+        if !body.bytes.is_empty() {
             check_content_type(self.http.headers(), self.dialect)?;
         }
-        Ok((body, buffered_bytes))
+        if charset.converts(&body.bytes) {
+            body.buffered_bytes.shrink_to(body.text.len() as u64);
+        }
+        Ok((body.text, body.buffered_bytes))
     }
 
-    /// Reads a body of any type like [`read_records`](Self::read_records), and decompresses it. All
-    /// limits count the decompressed bytes.
+    /// Reads a body of any type and decompresses it. With a `charset`, it also decodes its text. All
+    /// limits count the decoded bytes. If the caller has used up its limit, nothing is read.
     ///
     /// # Errors
-    /// If the body is incomplete, cannot be decompressed, or exceeds a limit.
-    pub async fn read_any_body(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        let codec = BodyCodec::of(self.http.headers())?;
-        self.read_counted_body(codec).await
-    }
-
-    async fn read_counted_body(
+    /// If the body is incomplete, cannot be decoded, or exceeds a limit.
+    pub async fn read_any_body(
         &mut self,
-        codec: Option<BodyCodec>,
-    ) -> Result<(Bytes, Reservation), Problem> {
+        charset: Option<Charset>,
+    ) -> Result<DecodedBody, Problem> {
+        let codec = BodyCodec::of(self.http.headers())?;
         let counter = self.state.limits.begin_records(self.routed.caller())?;
         let payload = self.http.take_payload();
         let budget = self.state.guarded.produce_budget();
@@ -360,25 +366,50 @@ impl RequestContext {
             Ok::<_, Problem>(())
         };
         let limit = self.state().max_records_bytes(self.caller());
-        let body = self.receive_body(payload, limit, reserve).await?;
+        let mut bytes = self.receive_body(payload, limit, reserve).await?;
         if let Some(open) = &mut self.gate.open {
             open.begin_work();
         }
-        let Some(codec) = codec else {
-            return Ok((body, buffered_bytes));
-        };
-        let sent_bytes = body.len();
         let principal = buffered_bytes.principal().cloned();
-        let decompressing = sluice_runtime::work::on_pool(principal.as_ref(), move || {
-            let mut charge = buffered_bytes.begin_more();
-            (codec.decompress(&body, limit, &mut charge), charge)
-        });
-        let decompressed = decompressing.await;
-        let (body, charge) = decompressed.map_err(|error| Problem::internal(error.to_string()))?;
-        // Also if it has failed: the work is done.
-        let added = (charge.amount() as usize).saturating_sub(sent_bytes);
-        counter.iter().for_each(|counter| counter.add(added));
-        Ok((body?, charge))
+        let internal = |error: BlockingError| Problem::internal(error.to_string());
+        let count_growth = |before: usize, after: usize| {
+            let added = after.saturating_sub(before);
+            counter.iter().for_each(|counter| counter.add(added));
+        };
+        if let Some(codec) = codec {
+            let sent_bytes = bytes.len();
+            let decompressing = work::on_pool(principal.as_ref(), move || {
+                let mut charge = buffered_bytes.begin_more();
+                (codec.decompress(&bytes, limit, &mut charge), charge)
+            });
+            let (plain, charge) = decompressing.await.map_err(internal)?;
+            // Also if it has failed: the work is done.
+            count_growth(sent_bytes, charge.amount() as usize);
+            bytes = plain?;
+            buffered_bytes = charge;
+        }
+        let text = match charset {
+            Some(charset) if charset.converts(&bytes) => {
+                let encoded = bytes.clone();
+                let decode = move || charset.decode(&encoded);
+                let decoding = work::by_size(principal.as_ref(), bytes.len(), decode);
+                let text = decoding.await.map_err(internal)??;
+                count_growth(bytes.len(), text.len());
+                if text.len() > limit {
+                    return Err(body_too_large(limit));
+                }
+                let reserved = buffered_bytes.try_grow(text.len() as u64);
+                reserved.map_err(|_| Limit::ProduceBufferBytes)?;
+                text
+            }
+            Some(charset) => charset.decode(&bytes)?,
+            None => bytes.clone(),
+        };
+        Ok(DecodedBody {
+            bytes,
+            text,
+            buffered_bytes,
+        })
     }
 
     /// Reads the body like [`read_records`](Self::read_records), and keeps it for another node.

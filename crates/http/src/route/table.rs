@@ -10,6 +10,7 @@ use matchit::Router;
 use crate::api_definition::{ApiDefinition, Dialect};
 use crate::metrics::RouteMetrics;
 use crate::route::Route;
+use crate::state::AppState;
 
 /// The end of a parameter that is the rest of the path. Templates are labels of metrics, so they
 /// keep this syntax.
@@ -35,21 +36,25 @@ pub(crate) struct PathRoutes {
 }
 
 impl RouteTable {
-    pub(crate) fn new(apis: impl Iterator<Item = &'static ApiDefinition>) -> Self {
+    pub(crate) fn new(
+        apis: impl Iterator<Item = &'static ApiDefinition>,
+        state: &AppState,
+    ) -> Self {
         let mut paths: Vec<PathRoutes> = Vec::new();
         let mut dialects = Vec::new();
         for api in apis {
-            dialects.push(api.dialect);
+            let dialect = (api.dialect.configured)(state).unwrap_or(api.dialect);
+            dialects.push(dialect);
             for &route in api.routes {
                 match paths.iter_mut().find(|known| known.template == route.path) {
-                    Some(known) if known.dialect.error_type == api.dialect.error_type => {
+                    Some(known) if known.dialect.error_type == dialect.error_type => {
                         known.routes.push(route)
                     }
                     Some(known) => {
-                        let new = || Box::new(PathRoutes::new(route.path, api.dialect, Vec::new()));
+                        let new = || Box::new(PathRoutes::new(route.path, dialect, Vec::new()));
                         known.other.get_or_insert_with(new).routes.push(route);
                     }
-                    None => paths.push(PathRoutes::new(route.path, api.dialect, vec![route])),
+                    None => paths.push(PathRoutes::new(route.path, dialect, vec![route])),
                 }
             }
         }
@@ -174,9 +179,9 @@ mod tests {
         routes: &ROUTES.each_ref(),
     };
 
-    #[test]
-    fn a_path_has_the_routes_of_the_template_that_fits_it_best() {
-        let table = RouteTable::new([&API].into_iter());
+    #[actix_web::test]
+    async fn a_path_has_the_routes_of_the_template_that_fits_it_best() {
+        let table = RouteTable::new([&API].into_iter(), &AppState::for_tests());
         for (path, template, methods) in [
             ("/", "/", 1),
             ("/things/new", "/things/new", 1),

@@ -46,7 +46,7 @@ impl SessionActor {
         ctx: &mut Ctx,
     ) {
         if let Some(refusal) = self.access_check.lost_acl.clone() {
-            return reply.refuse(refusal.into());
+            return reply.refuse(refusal);
         }
         match PollKind::of(&request) {
             PollKind::Exclusive => self.start_exclusive_poll(request, reply, ctx),

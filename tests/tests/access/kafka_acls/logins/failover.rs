@@ -25,7 +25,8 @@ struct Worker {
 }
 
 impl Worker {
-    /// Sends a request until a node serves it. Only a lost node may make it fail.
+    /// Sends a request until a node serves it. Only a lost node may make it fail, or all users logging
+    /// in at once at a node that has just started.
     async fn post(&self, path: &str, body: &Value) -> ApiResponse {
         eventually(DEADLINE, "a node serves the request", async || {
             let number = self.requests.fetch_add(1, Ordering::Relaxed);
@@ -33,6 +34,7 @@ impl Worker {
             let result = client.call(Method::POST, path, body).await;
             match result.status() {
                 None | Some(503 | 504) => Err(result),
+                Some(429) if result.code() == Some("rate_limited") => Err(result),
                 Some(_) => Ok(result.expect(200)),
             }
         })

@@ -179,7 +179,7 @@ def hand_over(harness, queue, page):
     queue.finish("ack", [slow])
     page.sees("There is no such queue.")
     page.close("You can now start the consumers")
-    page.open("events?queue=parcels", "on-call has created it.", "on-call has handed it over")
+    page.open("events?queue=parcels", "on-call has created it for parcels.", "on-call has handed it over")
 
     # No consumer has committed since, so taking the group back needs a recovery.
     page.open("groups/parcels", "Offsets")

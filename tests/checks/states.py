@@ -116,7 +116,7 @@ def events(queue, clients, page):
         admin(queue.harness, "POST", f"queues/alarms/{action}")
     queue.delete()
     page.open(
-        "events?queue=alarms", *(f"on-call has {deed} it." for deed in ("created", "paused", "resumed", "deleted"))
+        "events?queue=alarms", *(f"on-call has {deed} it" for deed in ("created", "paused", "resumed", "deleted"))
     )
     shown = page.text()
     if shown.count("shop has cancelled 1 of its messages, selected by key.") != 10 or shown.count("has paused") != 1:

@@ -62,7 +62,7 @@ def check(harness, clients, page):
     page.confirm("Create a queue?")
     page.use("button", "Pause")
     page.confirm("Pause marias?")
-    page.sees("corp/maria has created it.", "corp/maria has paused it.")
+    page.sees("corp/maria has created it for scratch.", "corp/maria has paused it.")
     page.use("button", "Delete")
     page.confirm("Delete marias?")
     page.sees("Create a queue", without="marias")

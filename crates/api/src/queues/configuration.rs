@@ -200,7 +200,14 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     let (known, previous) = queues
         .put(name, &spec, mode, request.caller(), deadline)
         .await?;
-    note_put(request, name, &known, previous.as_deref());
+    match previous {
+        None => note_creation(request, name, known.revision, &known.spec),
+        Some(spec) if spec != known.spec => {
+            let deed = "changed its settings";
+            note_change(request, name, known.revision, EventKind::QueueChanged, deed);
+        }
+        Some(_) => {}
+    }
     // Until the owner has stored where the queue starts, new records or another PUT could move that.
     if spec.start != QueueStart::Earliest || mode == PutMode::Recover {
         wait_until_started(request, name, &known).await?;
@@ -208,18 +215,15 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     describe_queue(request, name, &known).await
 }
 
-fn note_put(
+pub(super) fn note_creation(
     request: &RequestContext,
     name: &QueueName,
-    known: &KnownQueue,
-    previous: Option<&QueueSpec>,
+    revision: sluice_raft::QueueRevision,
+    spec: &QueueSpec,
 ) {
-    let (kind, deed) = match previous {
-        None => (EventKind::QueueCreated, "created it"),
-        Some(spec) if *spec != *known.spec => (EventKind::QueueChanged, "changed its settings"),
-        Some(_) => return,
-    };
-    note_change(request, name, known.revision, kind, deed);
+    let topics = Vec::from_iter(spec.topics.iter().map(TopicName::as_str));
+    let deed = format!("created it for {}", topics.join(", "));
+    note_change(request, name, revision, EventKind::QueueCreated, &deed);
 }
 
 /// Returns the configuration of a recovery. The fields that its body leaves out keep their earlier values,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
-use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use sluice_calls::problem::kafka_timeout;
 use sluice_cluster::queues::{
@@ -18,7 +17,7 @@ use sluice_types::{Limit, RecordRef};
 use tokio::time::timeout_at;
 use tracing::Span;
 
-use super::configuration::{INTERNAL_NAME, looks_internal, named_topics};
+use super::configuration::{INTERNAL_NAME, looks_internal, named_topics, note_creation};
 use super::finish::parse_receipts;
 use super::workers::Receiving;
 use super::{CHANGE_ERRORS, RequestedQueue};
@@ -201,9 +200,10 @@ impl ReceiveParameters {
                 request.times().work_deadline,
             )
             .await?;
-        if let Some(revision) = created {
-            let deed = "created it by asking for messages";
-            super::note_change(request, name, revision, EventKind::QueueCreated, deed);
+        if let Some(revision) = created
+            && let Some(known) = queues.lookup(name)
+        {
+            note_creation(request, name, revision, &known.spec);
         }
         Ok(())
     }

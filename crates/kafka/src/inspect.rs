@@ -1,5 +1,5 @@
 //! Sends the admin requests for which librdkafka has no functions, such as those about a user's ACLs
-//! and open transactions. The comments name the fields of the [protocol](https://kafka.apache.org/protocol).
+//! and open transactions.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,10 @@ const DESCRIBE_CONFIGS: i16 = 32;
 const DESCRIBE_PRODUCERS: i16 = 61;
 const LIST_TRANSACTIONS: i16 = 66;
 
-pub(crate) const BROKER_RESOURCE: u8 = 4;
+pub(crate) const BROKER_RESOURCE: i8 = 4;
+const NO_GENERATION: i32 = -1;
+const NO_MEMBER: &str = "";
+const NO_OFFSET: i64 = -1;
 const MAX_ID_LENGTH: usize = 200;
 
 /// What a user may do with a topic, which need not exist.
@@ -75,33 +78,42 @@ impl Admin<'_> {
         let request = topics
             .iter()
             .fold(request, |it, topic| it.text(topic.as_str()));
-        // allow_auto_topic_creation, include_cluster_authorized_operations, and the same for topics
-        self.call(None, request.raw([0, 0, 1]), |it| {
-            it.take(4)?;
+        let allow_auto_topic_creation = false;
+        let include_cluster_authorized_operations = false;
+        let include_topic_authorized_operations = true;
+        let request = request
+            .boolean(allow_auto_topic_creation)
+            .boolean(include_cluster_authorized_operations)
+            .boolean(include_topic_authorized_operations);
+        self.call(None, request, |it| {
+            let _throttle_time_ms = it.int32()?;
             let mut roles = BrokerRoles::default();
             for _broker in 0..it.count()? {
-                let id = it.int(4)? as i32;
-                let _host_and_port = (it.text()?, it.take(4)?);
+                let id = it.int32()?;
+                let _host = it.text()?;
+                let _port = it.int32()?;
                 let rack = it.text()?;
                 if !rack.is_empty() {
                     roles.racks.insert(id, rack);
                 }
             }
             let _cluster_id = it.text()?;
-            roles.controller = Some(it.int(4)? as i32).filter(|id| *id >= 0);
+            roles.controller = Some(it.int32()?).filter(|id| *id >= 0);
             let mut all = BTreeMap::new();
             for _topic in 0..it.count()? {
                 let error = it.error()?;
                 let name = it.text()?;
-                let _is_internal = it.take(1)?;
+                let _is_internal = it.boolean()?;
                 for _partition in 0..it.count()? {
-                    it.take(14)?;
-                    for _list_of_replicas in 0..3 {
-                        let replicas = it.count()?;
-                        it.take(4 * replicas)?;
-                    }
+                    let _error = it.error()?;
+                    let _index = it.int32()?;
+                    let _leader_id = it.int32()?;
+                    let _leader_epoch = it.int32()?;
+                    let _replicas = it.int32_array()?;
+                    let _in_sync_replicas = it.int32_array()?;
+                    let _offline_replicas = it.int32_array()?;
                 }
-                let operations = it.int(4)? as i32;
+                let operations = it.int32()?;
                 if error != Some(Code::TopicAuthorizationFailed) {
                     let exists = Some(error != Some(Code::UnknownTopicOrPartition));
                     all.insert(name, TopicAcls { operations, exists });
@@ -148,8 +160,10 @@ impl Admin<'_> {
     /// # Errors
     /// If Kafka cannot be asked in time.
     pub async fn may_read_group(&self, group: &str) -> Result<bool, Error> {
-        let request = Request::new(HEARTBEAT, 0).text(group).raw([0; 4]);
-        let request = request.text("sluice-permission-check");
+        let generation_id = 0;
+        let member_id = "sluice-permission-check";
+        let request = Request::new(HEARTBEAT, 0).text(group).int32(generation_id);
+        let request = request.text(member_id);
         let error = self.call(None, request, Response::error).await?;
         Ok(error != Some(Code::GroupAuthorizationFailed))
     }
@@ -158,7 +172,7 @@ impl Admin<'_> {
         let request = Request::new(FIND_COORDINATOR, 0).text(group.as_str());
         self.call(None, request, |it| {
             it.error()?.map_or(Ok(()), Err)?;
-            Ok(it.int(4)? as i32)
+            it.int32()
         })
         .await
     }
@@ -199,22 +213,25 @@ impl Admin<'_> {
         metadata: &str,
     ) -> Result<(), Error> {
         let coordinator = self.coordinator_of(group).await?;
-        // generation_id -1, member_id, retention_time_ms -1
+        let default_retention = -1;
         let request = Request::new(OFFSET_COMMIT, 2).text(group.as_str());
-        let request = request.raw([0xff; 4]).text("").raw([0xff; 8]);
+        let request = request
+            .int32(NO_GENERATION)
+            .text(NO_MEMBER)
+            .int64(default_retention);
         let mut request = request.count(partitions.topics().len());
         for (topic, numbers) in partitions.topics() {
             request = request.text(topic.as_str()).count(numbers.len());
             for partition in numbers {
-                request = request.raw(partition.get().to_be_bytes());
-                request = request.raw((-1_i64).to_be_bytes()).text(metadata);
+                request = request.int32(partition.get());
+                request = request.int64(NO_OFFSET).text(metadata);
             }
         }
         let first_error = self.call(Some(coordinator), request, |it| {
             for _topic in 0..it.count()? {
                 let _name = it.text()?;
                 for _partition in 0..it.count()? {
-                    let _index = it.take(4)?;
+                    let _index = it.int32()?;
                     match it.error()? {
                         None | Some(Code::UnknownTopicOrPartition) => {}
                         error => return Ok(error),
@@ -240,9 +257,15 @@ impl Admin<'_> {
     /// # Errors
     /// If Kafka cannot be asked in time.
     pub async fn may_use_transactional_id(&self, id: &str) -> Result<bool, Error> {
-        // producer_id -1, producer_epoch, committed
-        let request = Request::new(END_TXN, 0).text(id).raw([0xff; 8]).raw([0; 3]);
-        let read = |it: &mut Response| it.take(4).and_then(|_throttle| it.error());
+        let no_producer_id = -1;
+        let producer_epoch = 0;
+        let committed = false;
+        let request = Request::new(END_TXN, 0)
+            .text(id)
+            .int64(no_producer_id)
+            .int16(producer_epoch)
+            .boolean(committed);
+        let read = |it: &mut Response| it.int32().and_then(|_throttle_time_ms| it.error());
         Ok(self.call(None, request, read).await? != Some(Code::TransactionalIdAuthorizationFailed))
     }
 
@@ -267,18 +290,24 @@ impl Admin<'_> {
     ) -> Result<BTreeMap<String, String>, Error> {
         let request = Request::new(DESCRIBE_CONFIGS, 1)
             .count(1)
-            .raw([BROKER_RESOURCE]);
+            .int8(BROKER_RESOURCE);
         let request = request.text(&broker.to_string()).count(names.len());
         let request = names.iter().fold(request, |it, name| it.text(name));
-        // include_synonyms
-        self.call(Some(broker), request.raw([0]), |it| {
-            let _throttle_and_count = it.take(8)?;
+        let include_synonyms = false;
+        self.call(Some(broker), request.boolean(include_synonyms), |it| {
+            let _throttle_time_ms = it.int32()?;
+            let _results = it.count()?;
             it.error()?.map_or(Ok(()), Err)?;
-            let _resource = (it.text()?, it.take(1)?, it.text()?);
+            let _error_message = it.text()?;
+            let _resource_type = it.int8()?;
+            let _resource_name = it.text()?;
             let mut settings = BTreeMap::new();
             for _ in 0..it.count()? {
                 settings.insert(it.text()?, it.text()?);
-                let _flags_and_synonyms = it.take(7)?;
+                let _is_read_only = it.boolean()?;
+                let _config_source = it.int8()?;
+                let _is_sensitive = it.boolean()?;
+                let _synonyms = it.count()?;
             }
             Ok(settings)
         })
@@ -293,11 +322,16 @@ impl Admin<'_> {
     pub async fn delete_topic_with_id(&self, id: TopicId) -> Result<(), Error> {
         let controller = self.broker_roles().await?.controller;
         let timeout_ms = self.deadline.remaining().as_millis() as i32;
-        // name, topic_id, tagged fields
-        let request = Request::flexible(DELETE_TOPICS, 6).count(1).raw([0]);
-        let request = request.raw(id.get().to_be_bytes()).raw([0]);
-        self.call(controller, request.raw(timeout_ms.to_be_bytes()), |it| {
-            let _topic = (it.take(4)?, it.count()?, it.text()?, it.take(16)?);
+        let name = None;
+        let request = Request::flexible(DELETE_TOPICS, 6)
+            .count(1)
+            .nullable_text(name);
+        let request = request.uuid(id.get()).no_tagged_fields();
+        self.call(controller, request.int32(timeout_ms), |it| {
+            let _throttle_time_ms = it.int32()?;
+            let _topics = it.count()?;
+            let _name = it.text()?;
+            let _topic_id = it.uuid()?;
             let error = it.error()?.filter(|code| *code != Code::UnknownTopicId);
             error.map_or(Ok(()), Err)
         })
@@ -317,14 +351,23 @@ impl Admin<'_> {
         let leader = partitions.find(|it| it.partition == at.partition)?.leader?;
         let request = Request::flexible(DESCRIBE_PRODUCERS, 0).count(1);
         let request = request.text(at.topic.as_str()).count(1);
-        let request = request.raw(at.partition.get().to_be_bytes()).raw([0]);
+        let request = request.int32(at.partition.get()).no_tagged_fields();
         let finding = self.call(Some(leader), request, move |it| {
-            let _topic = (it.take(4)?, it.count()?, it.text()?);
-            let _partition = (it.count()?, it.take(6)?, it.text()?);
+            let _throttle_time_ms = it.int32()?;
+            let _topics = it.count()?;
+            let _name = it.text()?;
+            let _partitions = it.count()?;
+            let _index = it.int32()?;
+            let _error = it.error()?;
+            let _error_message = it.text()?;
             for _producer in 0..it.count()? {
-                let id = it.int(8)?;
-                let _epochs_and_times = it.take(20)?;
-                if it.int(8)? == start.get() {
+                let id = it.int64()?;
+                let _producer_epoch = it.int32()?;
+                let _last_sequence = it.int32()?;
+                let _last_timestamp = it.int64()?;
+                let _coordinator_epoch = it.int32()?;
+                let transaction_start = it.int64()?;
+                if transaction_start == start.get() {
                     return Ok(Some(id));
                 }
                 it.skip_tagged_fields()?;
@@ -333,10 +376,15 @@ impl Admin<'_> {
         });
         let id = finding.await.ok()??;
         for broker in &metadata.brokers {
-            // state_filters, producer_id_filters
-            let request = Request::flexible(LIST_TRANSACTIONS, 0).count(0).count(1);
-            let listing = self.call(Some(broker.id), request.raw(id.to_be_bytes()), |it| {
-                let _start = (it.take(6)?, it.count()?);
+            let state_filters = 0;
+            let producer_id_filters = 1;
+            let request = Request::flexible(LIST_TRANSACTIONS, 0)
+                .count(state_filters)
+                .count(producer_id_filters);
+            let listing = self.call(Some(broker.id), request.int64(id), |it| {
+                let _throttle_time_ms = it.int32()?;
+                let _error = it.error()?;
+                let _unknown_state_filters = it.count()?;
                 (it.count()? > 0).then(|| it.text()).transpose()
             });
             if let Ok(Some(name)) = listing.await {

@@ -123,28 +123,37 @@ fn fetch(
 }
 
 fn fetch_request(positions: &[LogPosition]) -> Request {
-    let none = -1_i32;
+    const NO_REPLICA: i32 = -1;
+    const NO_WAIT_MS: i32 = 0;
+    const NO_MIN_BYTES: i32 = 0;
+    const READ_UNCOMMITTED: i8 = 0;
+    const NO_SESSION_ID: i32 = 0;
+    const NO_SESSION_EPOCH: i32 = -1;
+    const ANY_LEADER_EPOCH: i32 = -1;
+    const UNKNOWN_LOG_START: i64 = -1;
     let max_bytes = PARTITION_BYTES * MAX_PARTITIONS_PER_FETCH as i32;
     let mut request = Request::new(FETCH, FETCH_VERSION)
-        .raw(none.to_be_bytes()) // replica_id
-        .raw([0; 8]) // max_wait_ms, min_bytes
-        .raw(max_bytes.to_be_bytes())
-        .raw([0]) // isolation_level: read_uncommitted
-        .raw([0; 4]) // session_id
-        .raw(none.to_be_bytes()) // session_epoch: no session
+        .int32(NO_REPLICA)
+        .int32(NO_WAIT_MS)
+        .int32(NO_MIN_BYTES)
+        .int32(max_bytes)
+        .int8(READ_UNCOMMITTED)
+        .int32(NO_SESSION_ID)
+        .int32(NO_SESSION_EPOCH)
         .count(positions.len());
     // A topic may be repeated. This keeps the order, which decides who gets a large batch.
     for LogPosition { partition, offset } in positions {
         request = request
             .text(partition.topic.as_str())
             .count(1)
-            .raw(partition.partition.get().to_be_bytes())
-            .raw(none.to_be_bytes()) // current_leader_epoch
-            .raw(offset.get().to_be_bytes())
-            .raw(i64::from(none).to_be_bytes()) // log_start_offset
-            .raw(PARTITION_BYTES.to_be_bytes());
+            .int32(partition.partition.get())
+            .int32(ANY_LEADER_EPOCH)
+            .int64(offset.get())
+            .int64(UNKNOWN_LOG_START)
+            .int32(PARTITION_BYTES);
     }
-    request.count(0) // forgotten_topics_data
+    let forgotten_topics = 0;
+    request.count(forgotten_topics)
 }
 
 fn read_response(
@@ -153,9 +162,9 @@ fn read_response(
     results: &mut NextRecords,
 ) -> Result<usize, Code> {
     let offsets = Offsets::from_iter(asked.iter().map(|it| (it.partition.clone(), it.offset)));
-    let _throttle_time = response.take(4)?;
+    let _throttle_time = response.int32()?;
     response.error()?.map_or(Ok(()), Err)?;
-    let _session_id = response.take(4)?;
+    let _session_id = response.int32()?;
     let topic_count = response.count()?;
     if topic_count == 0 {
         return Err(Code::ThrottlingQuotaExceeded);
@@ -164,20 +173,23 @@ fn read_response(
     for _topic in 0..topic_count {
         let topic = response.text()?;
         for _partition in 0..response.count()? {
-            let number = response.int(4)? as i32;
+            let number = response.int32()?;
             let error = response.error()?;
-            let _high_watermark_stable_and_start_offset = response.take(24)?;
-            let aborted_transactions = response.count()?;
-            response.take(16 * aborted_transactions)?;
-            let size = response.count()?;
-            let batches = response.take(size)?;
-            bytes += size;
+            let _high_watermark = response.int64()?;
+            let _last_stable_offset = response.int64()?;
+            let _log_start_offset = response.int64()?;
+            for _aborted_transaction in 0..response.count()? {
+                let _producer_id = response.int64()?;
+                let _first_offset = response.int64()?;
+            }
+            let batches = response.bytes()?;
+            bytes += batches.len();
             let partition = TopicPartition {
                 topic: topic.parse().map_err(|_| Code::BadMessage)?,
                 partition: Partition::new(number).map_err(|_| Code::BadMessage)?,
             };
             let offset = *offsets.get(&partition).ok_or(Code::BadMessage)?;
-            if error.is_some() || size > 0 {
+            if error.is_some() || !batches.is_empty() {
                 let next = find_next_record(&batches, offset);
                 results.insert(LogPosition { partition, offset }, next);
             }

@@ -133,14 +133,15 @@ impl Admin<'_> {
         self.require_real_broker("list ACLs")?;
         filter.check_texts()?;
         let request = Request::new(DESCRIBE_ACLS, 1)
-            .raw([filter.resource as u8])
+            .int8(filter.resource as i8)
             .nullable_text(filter.name.as_deref())
-            .raw([filter.pattern as u8])
+            .int8(filter.pattern as i8)
             .nullable_text(filter.principal.as_deref())
             .nullable_text(filter.host.as_deref())
-            .raw([filter.operation as u8, filter.permission as u8]);
+            .int8(filter.operation as i8)
+            .int8(filter.permission as i8);
         let listing = self.call(None, request, |it| {
-            let _throttle = it.take(4)?;
+            let _throttle_time_ms = it.int32()?;
             let error = it.error()?;
             let reason = it.text()?;
             match error {
@@ -202,9 +203,9 @@ impl Admin<'_> {
 fn read_acls(response: &mut Response) -> Result<Vec<Acl>, Code> {
     let mut acls = Vec::new();
     for _resource in 0..response.count()? {
-        let resource = AclResource::from_number(response.int(1)?);
+        let resource = AclResource::from_number(response.int8()?.into());
         let name = response.text()?;
-        let pattern = AclPattern::from_number(response.int(1)?);
+        let pattern = AclPattern::from_number(response.int8()?.into());
         for _acl in 0..response.count()? {
             acls.push(Acl {
                 resource,
@@ -212,8 +213,8 @@ fn read_acls(response: &mut Response) -> Result<Vec<Acl>, Code> {
                 pattern,
                 principal: response.text()?,
                 host: response.text()?,
-                operation: AclOperation::from_number(response.int(1)?),
-                permission: AclPermission::from_number(response.int(1)?),
+                operation: AclOperation::from_number(response.int8()?.into()),
+                permission: AclPermission::from_number(response.int8()?.into()),
             });
         }
     }

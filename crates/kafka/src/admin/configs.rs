@@ -16,9 +16,9 @@ use crate::client::ffi::{self, NamedResource, Request};
 use crate::inspect::BROKER_RESOURCE;
 
 const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
-const TOPIC_RESOURCE: u8 = 2;
-const SET: u8 = 0;
-const DELETE: u8 = 1;
+const TOPIC_RESOURCE: i8 = 2;
+const SET: i8 = 0;
+const DELETE: i8 = 1;
 
 /// How long a change waits until a broker shows it. That may never happen, because Kafka rewrites
 /// some values, such as `0.50`.
@@ -219,7 +219,8 @@ impl Admin<'_> {
     ) -> Result<(), Error> {
         let request = alter_request(BROKER_RESOURCE, "", changes, is_validate_only);
         let altering = self.call(None, request, |it| {
-            let _throttle_and_count = it.take(8)?;
+            let _throttle_time_ms = it.int32()?;
+            let _responses = it.count()?;
             let error = it.error()?;
             let reason = it.text()?;
             Ok(error.map(|code| (code, reason)))
@@ -268,22 +269,23 @@ impl Admin<'_> {
         let changes = ConfigChanges::from([(name.to_owned(), Some(value.to_owned()))]);
         let request = alter_request(TOPIC_RESOURCE, topic.as_str(), &changes, false);
         self.call(None, request, |it| {
-            let _throttle_and_count = it.take(8)?;
+            let _throttle_time_ms = it.int32()?;
+            let _responses = it.count()?;
             it.error()?.map_or(Ok(()), Err)
         })
         .await
     }
 }
 
-fn alter_request(kind: u8, name: &str, changes: &ConfigChanges, is_validate_only: bool) -> Request {
+fn alter_request(kind: i8, name: &str, changes: &ConfigChanges, is_validate_only: bool) -> Request {
     let request = Request::new(INCREMENTAL_ALTER_CONFIGS, 0).count(1);
-    let mut request = request.raw([kind]).text(name).count(changes.len());
+    let mut request = request.int8(kind).text(name).count(changes.len());
     for (name, value) in changes {
         let operation = if value.is_some() { SET } else { DELETE };
-        request = request.text(name).raw([operation]);
+        request = request.text(name).int8(operation);
         request = request.nullable_text(value.as_deref());
     }
-    request.raw([is_validate_only.into()])
+    request.boolean(is_validate_only)
 }
 
 fn values(configs: Configs) -> BTreeMap<String, String> {

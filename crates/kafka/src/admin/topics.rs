@@ -155,38 +155,33 @@ impl Admin<'_> {
         self.require_real_broker("list reassignments")?;
         let controller = self.broker_roles().await?.controller;
         let timeout_ms = self.deadline.remaining().as_millis() as i32;
-        // timeout_ms; null for all topics
+        // Null stands for all topics.
         let request = Request::flexible(LIST_PARTITION_REASSIGNMENTS, 0);
-        let request = request.raw(timeout_ms.to_be_bytes()).raw([0]);
+        let request = request.int32(timeout_ms).null_array();
         self.call(controller, request, read_reassignments).await
     }
 }
 
 fn read_reassignments(response: &mut Response) -> Result<PartitionMap<Reassignment>, Code> {
-    let _throttle = response.take(4)?;
+    let _throttle_time_ms = response.int32()?;
     response.error()?.map_or(Ok(()), Err)?;
     let _message = response.text()?;
     let mut all = PartitionMap::new();
     for _topic in 0..response.count()? {
         let topic: TopicName = response.text()?.parse().map_err(|_| Code::BadMessage)?;
         for _partition in 0..response.count()? {
-            let number = response.int(4)? as i32;
+            let number = response.int32()?;
             let at = TopicPartition {
                 topic: topic.clone(),
                 partition: Partition::new(number).map_err(|_| Code::BadMessage)?,
             };
-            let _replicas = read_brokers(response)?;
-            let adding = read_brokers(response)?;
-            let removing = read_brokers(response)?;
+            let _replicas = response.int32_array()?;
+            let adding = response.int32_array()?;
+            let removing = response.int32_array()?;
             response.skip_tagged_fields()?;
             all.insert(&at, Reassignment { adding, removing });
         }
         response.skip_tagged_fields()?;
     }
     Ok(all)
-}
-
-fn read_brokers(response: &mut Response) -> Result<Vec<i32>, Code> {
-    let count = response.count()?;
-    (0..count).map(|_| Ok(response.int(4)? as i32)).collect()
 }

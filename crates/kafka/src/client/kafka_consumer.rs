@@ -425,7 +425,7 @@ impl KafkaConsumer {
         if let Some(code) = found.error()? {
             return Err(code);
         }
-        let coordinator = found.int(4)? as i32;
+        let coordinator = found.int32()?;
 
         let any_member_id = "";
         let leave = Request::new(LEAVE_GROUP, 3)
@@ -434,7 +434,7 @@ impl KafkaConsumer {
             .text(any_member_id)
             .text(instance_id);
         let mut left = leave.send(client, Some(coordinator), deadline.remaining())?;
-        let _throttle_time = left.take(4)?;
+        let _throttle_time = left.int32()?;
         left.error()?.map_or(Ok(()), Err)
     }
 

@@ -1,4 +1,6 @@
-//! Sends the few requests that librdkafka's API lacks. Only their bodies are encoded here.
+//! Sends the few requests that librdkafka's API lacks. Only their bodies are encoded here, with the
+//! types of the [protocol](https://kafka.apache.org/protocol). A crate with all of its messages would be
+//! among the largest of the build.
 
 use std::ffi::{c_int, c_void};
 use std::ptr;
@@ -55,16 +57,44 @@ impl Request {
         }
     }
 
-    /// Adds a field of fixed size. `[0]` also stands for no tagged fields, and for a compact null.
-    pub(crate) fn raw<const N: usize>(mut self, bytes: [u8; N]) -> Self {
+    fn raw<const N: usize>(mut self, bytes: [u8; N]) -> Self {
         self.body.put_slice(&bytes);
         self
+    }
+
+    pub(crate) fn boolean(self, value: bool) -> Self {
+        self.raw([value.into()])
+    }
+
+    pub(crate) fn int8(self, value: i8) -> Self {
+        self.raw(value.to_be_bytes())
+    }
+
+    pub(crate) fn int16(self, value: i16) -> Self {
+        self.raw(value.to_be_bytes())
+    }
+
+    pub(crate) fn int32(self, value: i32) -> Self {
+        self.raw(value.to_be_bytes())
+    }
+
+    pub(crate) fn int64(self, value: i64) -> Self {
+        self.raw(value.to_be_bytes())
+    }
+
+    pub(crate) fn uuid(self, value: u128) -> Self {
+        self.raw(value.to_be_bytes())
+    }
+
+    /// Ends an item of an array in a flexible version. librdkafka ends the request itself.
+    pub(crate) fn no_tagged_fields(self) -> Self {
+        self.raw([0])
     }
 
     /// Begins an array.
     pub(crate) fn count(mut self, count: usize) -> Self {
         if !self.is_flexible {
-            return self.raw((count as i32).to_be_bytes());
+            return self.int32(count as i32);
         }
         let mut rest = count + 1;
         while rest >= 0x80 {
@@ -74,11 +104,19 @@ impl Request {
         self.raw([rest as u8])
     }
 
+    pub(crate) fn null_array(self) -> Self {
+        if self.is_flexible {
+            self.raw([0])
+        } else {
+            self.int32(-1)
+        }
+    }
+
     pub(crate) fn text(self, text: &str) -> Self {
         let mut this = if self.is_flexible {
             self.count(text.len())
         } else {
-            self.raw((text.len() as i16).to_be_bytes())
+            self.int16(text.len() as i16)
         };
         this.body.put_slice(text.as_bytes());
         this
@@ -88,7 +126,7 @@ impl Request {
         match text {
             Some(text) => self.text(text),
             None if self.is_flexible => self.raw([0]),
-            None => self.raw((-1_i16).to_be_bytes()),
+            None => self.int16(-1),
         }
     }
 
@@ -132,19 +170,38 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    pub(crate) fn take(&mut self, length: usize) -> Result<Bytes, Code> {
+    fn take(&mut self, length: usize) -> Result<Bytes, Code> {
         let has_enough = length <= self.body.len();
         let taken = has_enough.then(|| self.body.split_to(length));
         taken.ok_or(Code::BadMessage)
     }
 
-    /// Takes a signed integer of `length` bytes.
-    pub(crate) fn int(&mut self, length: usize) -> Result<i64, Code> {
-        Ok(self.take(length)?.get_int(length))
+    pub(crate) fn boolean(&mut self) -> Result<bool, Code> {
+        Ok(self.int8()? != 0)
+    }
+
+    pub(crate) fn int8(&mut self) -> Result<i8, Code> {
+        Ok(self.take(1)?.get_i8())
+    }
+
+    pub(crate) fn int16(&mut self) -> Result<i16, Code> {
+        Ok(self.take(2)?.get_i16())
+    }
+
+    pub(crate) fn int32(&mut self) -> Result<i32, Code> {
+        Ok(self.take(4)?.get_i32())
+    }
+
+    pub(crate) fn int64(&mut self) -> Result<i64, Code> {
+        Ok(self.take(8)?.get_i64())
+    }
+
+    pub(crate) fn uuid(&mut self) -> Result<u128, Code> {
+        Ok(self.take(16)?.get_u128())
     }
 
     pub(crate) fn error(&mut self) -> Result<Option<Code>, Code> {
-        let known = RDKafkaRespErr::try_from(self.int(2)? as i32);
+        let known = RDKafkaRespErr::try_from(i32::from(self.int16()?));
         Ok(known.map_or(Some(Code::Unknown), error_code))
     }
 
@@ -165,7 +222,7 @@ impl Response {
         if self.is_flexible {
             Ok(self.varint()?.saturating_sub(1))
         } else {
-            Ok(self.int(fixed_size)?.max(0) as usize)
+            Ok(self.take(fixed_size)?.get_int(fixed_size).max(0) as usize)
         }
     }
 
@@ -177,6 +234,15 @@ impl Response {
     pub(crate) fn text(&mut self) -> Result<String, Code> {
         let length = self.length(2)?;
         Ok(String::from_utf8_lossy(&self.take(length)?).into_owned())
+    }
+
+    pub(crate) fn bytes(&mut self) -> Result<Bytes, Code> {
+        let length = self.length(4)?;
+        self.take(length)
+    }
+
+    pub(crate) fn int32_array(&mut self) -> Result<Vec<i32>, Code> {
+        (0..self.count()?).map(|_| self.int32()).collect()
     }
 
     pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), Code> {

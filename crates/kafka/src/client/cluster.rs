@@ -36,7 +36,7 @@ const CHECKED_TOPIC: &str = "__consumer_offsets";
 /// A check can take a thread for each.
 const MAX_CHECKED_BROKERS: usize = 8;
 
-const FIRST_LOGIN_WAIT: Duration = Duration::from_millis(100);
+const LOGIN_POLL_TIME: Duration = Duration::from_millis(10);
 
 /// How librdkafka's own errors begin. It also reports a connection that breaks during a login as a
 /// failed authentication.
@@ -185,23 +185,17 @@ impl KafkaCluster {
         settings.set("metadata.recovery.strategy", "none");
         let breaker = Arc::new(CircuitBreaker::new()?);
         let cluster = Self::create(settings, login.clone(), breaker, closer)?;
-        // A refusal does not end the request, so the first attempts are short.
-        let mut wait = FIRST_LOGIN_WAIT;
+        // A new client asks for the brokers as soon as it has logged in. A request of our own would not end
+        // with a refusal, and could need a second connection.
         while !deadline.remaining().is_zero() {
-            let timeout = wait.min(try_timeout(deadline));
-            if cluster
-                .client
-                .fetch_metadata(Some(CHECKED_TOPIC), timeout)
-                .is_ok()
-            {
+            drop(cluster.client.poll(LOGIN_POLL_TIME));
+            if !ffi::learned_brokers(cluster.native()).is_empty() {
                 return Ok(true);
             }
-            cluster.run_callbacks();
             let refusal = cluster.client.context().auth_error.lock().clone();
             if refusal.is_some_and(|reason| !reason.contains(LOCAL_ERROR)) {
                 return Ok(false);
             }
-            wait += wait / 2;
         }
         Err(no_response_error())
     }

@@ -37,6 +37,7 @@ use crate::JsonDialect;
 use crate::schema::{Codec, Document, Reason, SchemaMismatch, SchemaType};
 use decode::decode;
 use encode::encode_json;
+pub(crate) use parse::without_comments;
 use schema::{Schema, TypeKind};
 
 pub(crate) const AVRO: SchemaType = SchemaType {

@@ -43,6 +43,13 @@ impl Schema {
     }
 }
 
+/// Returns the text of a schema with spaces in place of its comments, or `None` if it is malformed.
+pub(crate) fn without_comments(text: &str) -> Option<String> {
+    let mut json = text.to_owned();
+    json_strip_comments::strip(&mut json).ok()?;
+    Some(json)
+}
+
 struct Parser {
     types: Vec<Type>,
     /// The named types, by their full names. If a name is defined again, it means the later
@@ -54,9 +61,8 @@ struct Parser {
 
 impl Parser {
     fn parse_text(&mut self, text: &str) -> Result<TypeId, String> {
-        let mut json = text.to_owned();
-        json_strip_comments::strip(&mut json)
-            .map_err(|_| "it is not JSON: a comment or a string is not complete")?;
+        let json =
+            without_comments(text).ok_or("it is not JSON: a comment or a string has no end")?;
         // A primitive type may be written without quotes.
         let schema = serde_json::from_str(&json).or_else(|error| match TypeKind::primitive(text) {
             Some(_) => Ok(Value::from(text)),

@@ -17,6 +17,7 @@ use super::metrics::SchemaRegistryMetrics;
 use super::references::context_of;
 use super::schemas::SchemaError;
 use crate::Error;
+use crate::avro::{AVRO, without_comments};
 use crate::schema::{SchemaId, SchemaType, shorten};
 
 /// The most bytes in a response. Confluent's registry stores schemas of up to 1 MB by default.
@@ -430,9 +431,12 @@ impl SchemaRegistryEndpoint {
 }
 
 fn schema_body(type_name: &str, schema: &SchemaDefinition) -> Value {
+    // Apicurio would register an Avro schema with comments, but never return it for its id.
+    let is_avro = type_name == AVRO.registry_name;
+    let stripped = is_avro.then(|| without_comments(&schema.text)).flatten();
     json!({
         "schemaType": type_name,
-        "schema": schema.text,
+        "schema": stripped.as_ref().unwrap_or(&schema.text),
         "references": schema.references,
     })
 }

@@ -52,6 +52,7 @@ const PREFIXED_ENUMS: &[&str] = &[
     "QueueOrder",
     "ReplayState",
     "ResetResult",
+    "SchemaFormat",
     "Split",
 ];
 

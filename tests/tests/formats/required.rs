@@ -251,6 +251,11 @@ async fn keys_are_converted_where_they_are_required() {
             .expect(200);
     }
     let stored = TestKafka::shared().await.read_all(&topic).await.unwrap();
+    let has_headers = stored.iter().any(|record| !record.headers.is_empty());
+    assert!(
+        !has_headers,
+        "a converted value must not keep its content type"
+    );
     let keys = Vec::from_iter(stored.into_iter().map(|record| record.key));
     assert_eq!(keys, [vec![None], vec![Some(key); 6]].concat());
 }

@@ -159,6 +159,13 @@ pub fn check_ingest_query(signing: &Signing) -> Result<(), String> {
 }
 
 impl Mapping {
+    /// Leaves out the header that would name the type of the body, and not of the converted value.
+    pub(super) fn remove_content_type(&mut self) {
+        let headers = self.headers.iter().map(|it| (it.name, it.value));
+        let others = headers.filter(|(name, _)| *name != b"content-type");
+        self.headers = others.collect();
+    }
+
     /// Returns whether a key or a header comes from the JSON of each record.
     pub(super) fn has_pointers(&self) -> bool {
         self.key_pointer.is_some() || !self.header_pointers.is_empty()

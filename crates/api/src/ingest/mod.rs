@@ -117,6 +117,7 @@ impl Input for Ingest {
         );
         let schemas = request.state().kafka.schemas.as_ref();
         let is_converted = schemas.is_some_and(|it| it.is_required_for_values(&topic));
+        let has_json_keys = schemas.is_some_and(|it| it.is_required_for_keys(&topic));
         let is_parsed = |mapping: &Mapping| mapping.split != Split::None || mapping.has_pointers();
         let charset = match fixed_query {
             _ if !is_converted && !mapping.as_ref().is_ok_and(is_parsed) => None,
@@ -130,8 +131,10 @@ impl Input for Ingest {
             buffered_bytes,
         } = request.read_any_body(charset).await?;
         let mut mapping = mapping?;
-        let schemas = request.state().kafka.schemas.as_ref();
-        mapping.has_json_keys = schemas.is_some_and(|it| it.is_required_for_keys(&topic));
+        mapping.has_json_keys = has_json_keys;
+        if is_converted {
+            mapping.remove_content_type();
+        }
         let limits = &request.state().config.limits;
         let token = mapping.validation_token.take();
         if let Some(challenge) = Challenge::find(token, request.headers(), &body)? {

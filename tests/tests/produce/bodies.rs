@@ -57,6 +57,11 @@ fn routes(topic: &str) -> Vec<Route> {
             json,
             json!({"value": {"type": "STRING", "data": VALUE}}),
         ),
+        route(
+            format!("/v3/clusters/c/topics/{topic}/records:batch"),
+            json,
+            json!({"entries": [{"id": "1", "value": {"type": "STRING", "data": VALUE}}]}),
+        ),
         Route {
             path: format!("/api/topics/{topic}/ingest?split=lines"),
             media_type: "text/plain",
@@ -125,7 +130,8 @@ async fn every_route_decodes_its_body() {
             ("; charset=ISO-8859-1", "GZIP", gzip(&latin_1(&route.body))),
         ] {
             let response = route.send(&client, parameters, encoding, body).await;
-            response.expect(200);
+            let is_batch = route.path.ends_with(":batch");
+            response.expect(if is_batch { 207 } else { 200 });
             sent += 1;
         }
     }

@@ -160,7 +160,14 @@ async fn a_topic_that_is_assigned_before_it_exists_is_read_from_its_first_record
     let instance = Instance::create(topic.client(), settings).await;
     let partitions = [topic.name(), &later].map(|name| json!({"topic": name, "partition": 0}));
     let assignment = json!({"partitions": partitions});
-    instance.post("/assignments", assignment).await.expect(204);
+    instance
+        .post("/assignments", assignment.clone())
+        .await
+        .expect(204);
+    instance
+        .post("/positions/end", assignment)
+        .await
+        .expect(204);
     topic.produce([TestRecord::value("meanwhile")]).await;
     assert_eq!(instance.read_values(1).await, json!(["meanwhile"]));
     instance.post("/offsets", json!({})).await.expect(204);

@@ -328,9 +328,32 @@ impl OwnerCall for SeekWhenAssigned {
             Ok(_) | Err(SessionError::Kafka(KafkaError::NoCommittedOffset(_))) => {}
             Err(error) => return Err(error.into()),
         }
-        handle
-            .seek(Seek::Partitions(self.0.clone()), deadline)
-            .await?;
+        let mut targets = self.0.clone();
+        if is_assigned(here.target) {
+            targets.append(starts_of_missing_topics(&here, &self.0).await?);
+        }
+        handle.seek(Seek::Partitions(targets), deadline).await?;
         Ok(())
     }
+}
+
+/// Kafka cannot look up offsets in an assigned topic that does not exist yet. Its log is empty, so
+/// its beginning, its end and every time are at offset 0.
+async fn starts_of_missing_topics(
+    here: &Here<'_, ToInstance>,
+    targets: &PartitionMap<SeekTarget>,
+) -> Result<PartitionMap<SeekTarget>, Problem> {
+    let held = here.target.handle().assignment().await?.assignment;
+    let mut starts = targets.clone();
+    starts.retain(|at, target| held.contains(at) && !matches!(target, SeekTarget::Offset(_)));
+    if starts.is_empty() {
+        return Ok(starts);
+    }
+    let topics = Vec::from_iter(starts.topics().keys().cloned());
+    let identity = here.call.caller().kafka_identity();
+    let kafka = &here.node.kafka;
+    let counting = kafka.partition_counts(topics, &identity, here.call.deadline());
+    let existing = counting.await?;
+    starts.retain(|at, _| !existing.contains_key(&at.topic));
+    Ok(starts.map(|_, _| SeekTarget::Offset(Offset::ZERO)))
 }

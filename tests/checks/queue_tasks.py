@@ -101,7 +101,7 @@ def find_order(page, worker, produce):
     page.sees("Acknowledged", "Dead", "No such customer", "due in 6 d", within="table", without="old")
     page.look("messages")
     page.use("td a", f"bills / 0 / {rejected['offset']}")
-    page.sees("Attempts\n1", "Last error\nNo such customer", '"total": 12.5', "tenant\tacme")
+    page.sees("Attempts\n1", "Last error\nNo such customer", '"total": 12.5', "tenant\nacme")
     page.look("message")
     page.use("button", "Discard")
     page.confirm("Discard: bills / 0 /")

@@ -1,18 +1,24 @@
 //! Creates, changes and deletes topics for all APIs that can, so that none of them can forget the
 //! bounds of the caller's roles or the queues that use a topic.
 
+use std::time::Duration;
+
 use sluice_access_rules::{OutOfBounds, PreviousValue, TopicBounds};
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::{
     Admin, ConfigChanges, ConfigOwner, ConfigSource, Configs, MetadataScope, PartitionMetadata,
     TopicSettings,
 };
+use sluice_runtime::Deadline;
 use sluice_types::QueueSpec;
 
 use crate::prelude::*;
 
 /// The most queues that an error names.
 const MAX_NAMED_QUEUES: usize = 10;
+/// How long a request waits for the leaders of new partitions, and the time between two checks.
+const MAX_LEADER_WAIT: Duration = Duration::from_secs(5);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What is left out stays as it is.
 #[derive(Default)]
@@ -92,7 +98,9 @@ impl<'a> TopicAdmin<'a> {
             let brokers = self.admin.metadata(MetadataScope::NoTopics).await?.brokers;
             self.check(|bounds| bounds.check_replicas(replicas, brokers.len()))?;
         }
-        Ok(self.admin.create_topic(self.topic, settings).await?)
+        let created = self.admin.create_topic(self.topic, settings).await?;
+        self.wait_for_leaders(created.len()).await;
+        Ok(created)
     }
 
     /// Returns how many partitions were added. A repeated change adds none.
@@ -124,7 +132,10 @@ impl<'a> TopicAdmin<'a> {
             return Ok(0);
         }
         match self.admin.add_partitions(self.topic, total, false).await {
-            Ok(()) => Ok(total - before),
+            Ok(()) => {
+                self.wait_for_leaders(total).await;
+                Ok(total - before)
+            }
             Err(error) if change.configs.is_empty() => Err(error.into()),
             Err(error) => Err(KafkaError::OutcomeUnknown(format!(
                 "the settings were changed, but adding partitions has failed: {error}"
@@ -146,6 +157,26 @@ impl<'a> TopicAdmin<'a> {
             self.refuse_if_used(is_user, advice).await?;
         }
         Ok(self.admin.delete_topic(self.topic.clone()).await?)
+    }
+
+    /// A broker lists a new partition before it has opened its log. Until then, a request for its
+    /// offsets fails. The change is made in any case, so this reports no error.
+    async fn wait_for_leaders(&self, total: usize) {
+        let count = i32::try_from(total).unwrap_or_default();
+        let all = Partitions::all_of([(self.topic, &count)]);
+        let admin = Admin {
+            // The rest of the time is for the response.
+            deadline: Deadline::after(MAX_LEADER_WAIT.min(self.admin.deadline.remaining() / 2)),
+            ..self.request.admin()
+        };
+        while admin.deadline.remaining() > LEADER_CHECK_INTERVAL {
+            match admin.bounds(all.clone()).await {
+                Ok(logs) if logs.len() == all.len() => return,
+                Ok(_) | Err(KafkaError::KafkaUnavailable(_)) => {}
+                Err(_) => return,
+            }
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+        }
     }
 
     async fn count_partitions(&self) -> Result<usize, Problem> {

@@ -57,6 +57,21 @@ async fn a_team_changes_and_deletes_its_topic() {
 }
 
 #[tokio::test]
+async fn new_partitions_can_be_described_as_soon_as_they_are_confirmed() {
+    let fixture = Fixture::shared().await;
+    let platform = fixture.client("platform");
+    let path = format!("/api/topics/{}", fixture.create_topic().await);
+    let changed = platform
+        .call(Method::PATCH, &path, json!({"partitions": 30}))
+        .await;
+    let changed = changed.expect(200);
+    let partitions = changed["partitions"].as_array().unwrap();
+    let described = partitions.iter().filter(|it| it["end_offset"] == 0);
+    assert_eq!(described.count(), 30, "{}", changed.text);
+    platform.call(Method::DELETE, &path, ()).await.expect(204);
+}
+
+#[tokio::test]
 async fn a_change_that_kafka_refuses_in_part_changes_nothing() {
     let fixture = Fixture::shared().await;
     let platform = fixture.client("platform");

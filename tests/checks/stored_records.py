@@ -121,7 +121,9 @@ def check_writing(clients, page):
 
 def check_schemas(clients, page):
     say("records with schemas")
-    call(clients, "POST", "schemas", {"subject": "readings-value", "format": "avro", "schema": json.dumps(READING)})
+    schema = {"subject": "readings-value", "format": "avro", "schema": json.dumps(READING)}
+    # The registry needs long for its first request.
+    live.wait("the schema is registered", lambda: clients.ask("schemas", schema), 120)
     call(clients, "PUT", "queues/readings", {"topics": ["readings"]})
     page.open("topics/readings")
     page.sees("No records yet")

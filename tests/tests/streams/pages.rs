@@ -108,7 +108,11 @@ async fn pages_select_by_offset_time_and_filter_and_a_stream_continues_them() {
     let all = page(&topic, "").await;
     assert_eq!(all["has_more"], false);
     kafka.add_partitions(topic.name(), 3).await.unwrap();
-    topic.produce([record(2, 7)]).await;
+    // This uses a new producer. The shared one does not know the partition yet.
+    kafka
+        .produce_in_batches(topic.name(), [record(2, 7)], 1)
+        .await
+        .unwrap();
     let after = format!("after={}", all.str_field("cursor"));
     assert_eq!(read_all(&topic, &after, "value").await, [7]);
     assert_eq!(export(topic.client(), topic.name(), &after).await, [7]);

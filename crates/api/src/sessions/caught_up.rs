@@ -5,7 +5,7 @@ use bytes::Bytes;
 use sluice_actors::{PollResponse, SnapshotState};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error, LagRequest};
-use sluice_types::{AssignmentMode, OffsetReset};
+use sluice_types::AssignmentMode;
 
 use super::ToSession;
 use crate::prelude::*;
@@ -33,7 +33,7 @@ async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
     }
     let spec = session.spec;
     let (topics, counts_uncommitted) = match session.mode {
-        AssignmentMode::Subscribed => (spec.topics, spec.auto_offset_reset != OffsetReset::Latest),
+        AssignmentMode::Subscribed => (spec.topics, true),
         // The other partitions may be of no interest to the group.
         AssignmentMode::Assigned { partitions, .. } => {
             (partitions.topics().keys().cloned().collect(), false)

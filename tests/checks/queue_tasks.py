@@ -140,7 +140,7 @@ def sort_dead_letters(page, worker, produce):
     produce("odd-1", "odd-2")
     worker.finish("reject", worker.receive(2), reason=MARKUP)
     page.use(".tabs a", "Dead letters")
-    page.sees(f"The card was declined\t{DECLINED}\t", "<b *\t2\t", MARKUP, '{"bill":"odd-1"', without="card-0\t")
+    page.sees(f"The card was declined\t{DECLINED}\t", "<b *\t2\t", MARKUP, '{"bill": "odd-1"', without="card-0\t")
     page.look("dead-letters")
     page.use(".pager button", "Next")
     page.sees("card-0\t", without="odd-1")

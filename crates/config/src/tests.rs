@@ -467,3 +467,13 @@ fn properties_with_which_no_kafka_client_can_be_created_are_refused() {
         parse(&format!("[kafka.properties]\n{text}"), &[KAFKA]).unwrap();
     }
 }
+
+#[test]
+fn an_error_does_not_show_the_password_of_a_url() {
+    let url = (
+        "SLUICE_PUSH__ALLOWED_URLS",
+        "https://al:hunter2@hooks.example.com/",
+    );
+    let errors = parse_errors("", &[KAFKA, url]);
+    assert!(errors.contains("https://…@hooks.example.com/"), "{errors}");
+}

@@ -474,6 +474,11 @@ async fn registering_and_looking_up_need_their_rights() {
             assert_eq!(refused["missing"], json!([{"view_schemas": missing}]));
         }
     }
+    let path = format!("/v3/clusters/any/topics/{other}/records");
+    let record = json!({"value": {"subject": subject, "data": {}}});
+    let line = writer.call(Method::POST, &path, record).await.expect(200);
+    let is_denied = line["error_code"].to_string().starts_with("403");
+    assert!(is_denied, "version 3 needs the right too: {}", line.text);
     let query = [("value_format", "protobuf"), ("value_schema", &subject)];
     let records = json!({"records": [{"value": {}}]});
     owner.produce(&other, &query, records).await.expect(200);

@@ -159,8 +159,7 @@ impl KafkaAccounts {
             user: Some(user),
             ..self.own.login()
         };
-        self.make_room(Headroom::NEEDED).await;
-        let _admission = wait_to_admit(Headroom::NEEDED).await?;
+        let _admission = self.admit(Headroom::NEEDED).await?;
         let config = self.config.clone();
         let closer = self.closer.clone();
         let checking = self.login_checks.run(move || {
@@ -220,7 +219,7 @@ impl KafkaAccounts {
         breaker: Arc<CircuitBreaker>,
         headroom: Headroom,
     ) -> Result<KafkaCluster, Error> {
-        let _admission = wait_to_admit(headroom).await?;
+        let _admission = self.admit(headroom).await?;
         let config = self.config.clone();
         let closer = self.closer.clone();
         let create = move || KafkaCluster::new(&config, &login, breaker, closer);
@@ -282,18 +281,36 @@ impl KafkaAccounts {
         Some(Arc::clone(account))
     }
 
-    /// Closes the least recently used accounts until a new client has this headroom. Gives up after
-    /// [`ROOM_TIMEOUT`], or if no account is left that could be closed.
-    async fn make_room(&self, headroom: Headroom) {
+    /// Admits a client. If it does not fit, this waits for the clients that are starting, each of which
+    /// reserves the most that it can need, and closes unused accounts.
+    async fn admit(&self, headroom: Headroom) -> Result<Admission, Error> {
         let deadline = Deadline::after(ROOM_TIMEOUT);
-        let capacity = Capacity::of_process();
-        while capacity.check_now(headroom).is_err() && !deadline.remaining().is_zero() {
-            let is_closing = self.closer.backlog() > 0;
-            if !self.close_least_recently_used() && !is_closing {
-                return;
+        loop {
+            let admitted = Capacity::of_process().admit(headroom);
+            if admitted.is_ok() || deadline.remaining().is_zero() || !self.expects_room(headroom) {
+                return admitted.map_err(Error::LimitReached);
             }
             sleep(CLOSE_TIME).await;
         }
+    }
+
+    /// Closes the least recently used accounts until a new client has this headroom. Gives up after
+    /// [`ROOM_TIMEOUT`], or if no account is left that could be closed.
+    pub(crate) async fn make_room(&self, headroom: Headroom) {
+        let deadline = Deadline::after(ROOM_TIMEOUT);
+        while Capacity::of_process().check_now(headroom).is_err()
+            && !deadline.remaining().is_zero()
+            && self.expects_room(headroom)
+        {
+            sleep(CLOSE_TIME).await;
+        }
+    }
+
+    /// Closes an account if the node is full. Returns `false` if waiting will bring no room.
+    fn expects_room(&self, headroom: Headroom) -> bool {
+        Capacity::of_process().check(headroom).is_ok()
+            || self.close_least_recently_used()
+            || self.closer.backlog() > 0
     }
 
     /// Returns `false` if all accounts are in use.
@@ -325,14 +342,6 @@ impl KafkaAccounts {
             }
         });
     }
-}
-
-/// Admits a client. Many users can come at once, and each reserves the most that it can need until
-/// it is measured.
-async fn wait_to_admit(headroom: Headroom) -> Result<Admission, Error> {
-    let deadline = Deadline::after(ROOM_TIMEOUT);
-    let admitting = Capacity::of_process().wait_to_admit(move || headroom, deadline);
-    admitting.await.map_err(Error::LimitReached)
 }
 
 /// Returns whether closing an open account would disturb no request, and free its clients.

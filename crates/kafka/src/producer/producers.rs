@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sluice_formats::Serializer;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
-use sluice_runtime::{Budget, Deadline, Reservation, work};
+use sluice_runtime::{Budget, Deadline, Headroom, Reservation, work};
 use sluice_types::{KafkaIdentity, Limit, PrincipalName, TopicName};
 use tokio::time::{Instant, timeout_at};
 
@@ -324,6 +324,7 @@ impl Producers {
             return Ok(producer);
         }
         Feature::IdempotentProducers.require(account.cluster().native())?;
+        inner.kafka.accounts.make_room(Headroom::NEEDED).await;
         let settings = inner
             .config
             .client_config(&inner.kafka.config, compression, linger);

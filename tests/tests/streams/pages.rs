@@ -128,7 +128,9 @@ async fn large_records_make_pages_shorter_and_none_is_lost() {
             .timestamp(n)
     };
     topic.produce_compressed((1..=4).map(record)).await;
-    assert_eq!(numbers(&page(&topic, "").await, "timestamp"), [1, 2, 3]);
+    // How many fit also depends on the memory that other requests use.
+    let count = page(&topic, "").await.records().len();
+    assert!((1..=3).contains(&count), "{count} records in 16 MiB");
     assert_eq!(read_all(&topic, "", "timestamp").await, [1, 2, 3, 4]);
 }
 

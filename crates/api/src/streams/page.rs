@@ -20,8 +20,8 @@ operation! {
     /// not. With `until`, a partition ends after 1,000 later records in a row. Records of open or aborted
     /// transactions are left out.
     ///
-    /// A page ends early at 16 MiB, or after a search of 5 s. Repeat the request with its `cursor` as
-    /// `after` while `has_more` is `true`.
+    /// A page ends early at 16 MiB, at less if the node is short of memory, or after a search of 5 s.
+    /// Repeat the request with its `cursor` as `after` while `has_more` is `true`.
     PAGE: GET "/api/topics/{topic}/records" => serve_here(read_page),
     effect: Read,
     audit: Messages,

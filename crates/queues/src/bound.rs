@@ -19,27 +19,34 @@ const MAX_EXACT_BYTES: u64 = 256 << 10;
 /// is not signed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PreviewBound(BTreeMap<SourceId, OffsetSet>);
+pub struct PreviewBound {
+    sources: BTreeMap<SourceId, OffsetSet>,
+    /// Whether [`shorten`](Self::shorten) has added offsets.
+    is_widened: bool,
+}
 
 impl PreviewBound {
     pub(crate) fn contains(&self, id: Id) -> bool {
-        let offsets = self.0.get(&id.source);
+        let offsets = self.sources.get(&id.source);
         offsets.is_some_and(|offsets| offsets.contains(id.offset))
     }
 
-    pub(crate) fn insert(&mut self, id: Id) {
-        self.0.entry(id.source).or_default().insert(id.offset);
+    /// Adds a message. Returns false if it is known to have been added before.
+    pub(crate) fn insert(&mut self, id: Id) -> bool {
+        let is_new = self.is_widened || !self.contains(id);
+        self.sources.entry(id.source).or_default().insert(id.offset);
+        is_new
     }
 
     pub(crate) fn add_all(&mut self, source: SourceId, offsets: &OffsetSet) {
-        let known = self.0.entry(source).or_default();
+        let known = self.sources.entry(source).or_default();
         known.add_all(offsets);
         known.compress();
     }
 
     /// Returns the offsets of a range that it does not have.
     pub(crate) fn missing_in(&self, source: SourceId, range: Range<i64>) -> OffsetSet {
-        match self.0.get(&source) {
+        match self.sources.get(&source) {
             Some(offsets) => offsets.missing_in(range),
             None => OffsetSet::default().missing_in(range),
         }
@@ -48,16 +55,17 @@ impl PreviewBound {
     /// Keeps it small enough for a request. If it has millions of scattered offsets, it gains those between
     /// them, but still none that was written later.
     pub(crate) fn shorten(&mut self) {
-        self.0.values_mut().for_each(OffsetSet::compress);
-        if self.0.values().map(OffsetSet::size).sum::<u64>() > MAX_EXACT_BYTES {
-            self.0.values_mut().for_each(OffsetSet::fill_gaps);
+        self.sources.values_mut().for_each(OffsetSet::compress);
+        if self.sources.values().map(OffsetSet::size).sum::<u64>() > MAX_EXACT_BYTES {
+            self.sources.values_mut().for_each(OffsetSet::fill_gaps);
+            self.is_widened = true;
         }
     }
 }
 
 impl From<PreviewBound> for String {
     fn from(bound: PreviewBound) -> Self {
-        URL_SAFE_NO_PAD.encode(encode(&bound.0))
+        URL_SAFE_NO_PAD.encode(encode(&(bound.sources, bound.is_widened)))
     }
 }
 
@@ -67,7 +75,11 @@ impl TryFrom<String> for PreviewBound {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         const INVALID: &str = "must be the bound of a dry run";
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| INVALID)?;
-        decode(&bytes).map(Self).map_err(|_| INVALID)
+        let (sources, is_widened) = decode(&bytes).map_err(|_| INVALID)?;
+        Ok(Self {
+            sources,
+            is_widened,
+        })
     }
 }
 
@@ -93,6 +105,13 @@ mod tests {
     }
 
     #[test]
+    fn a_message_that_a_preview_meets_twice_is_counted_once() {
+        let mut bound = PreviewBound::default();
+        assert!(bound.insert(id(7)));
+        assert!(!bound.insert(id(7)));
+    }
+
+    #[test]
     fn a_large_bound_stays_small_and_admits_nothing_newer() {
         let mut bound = PreviewBound::default();
         for number in 0..200_000 {
@@ -101,6 +120,7 @@ mod tests {
         bound.shorten();
         assert!(bound.contains(id(3_999_980)));
         assert!(!bound.contains(id(3_999_981)));
+        assert!(bound.insert(id(1)), "an offset in a gap must still count");
         assert!(String::from(bound).len() < 2_000);
     }
 }

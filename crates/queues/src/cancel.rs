@@ -123,10 +123,8 @@ impl Cancel<'_> {
                     self.pending.insert(found.id);
                 }
                 MessageState::InFlight => self.result.in_flight += 1,
-                _ => {
-                    self.result.count += 1;
-                    self.counted.insert(found.id);
-                }
+                // The scan can move a message from one part to the next.
+                _ => self.result.count += u64::from(self.counted.insert(found.id)),
             }
         }
         if let Some(ReadPage { stored, entries }) = step.page

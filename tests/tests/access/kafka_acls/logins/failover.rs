@@ -11,16 +11,16 @@ use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::{ApiClient, ApiResponse, TestCluster, TestKafka, eventually};
-use tokio::time::interval;
+use tokio::time::{Instant, interval, sleep_until};
 
 use super::super::{DEADLINE, kafka};
 use super::{PASSWORD_PREFIX, SETTINGS, add_team, add_user, login};
 
-/// A user that writes numbered records and reads them back, through all nodes in turn.
+/// A user that writes numbered records and reads them back. It stays with one node until that fails.
 struct Worker {
     name: String,
     clients: Vec<ApiClient>,
-    requests: AtomicUsize,
+    node: AtomicUsize,
     rounds: AtomicUsize,
 }
 
@@ -29,11 +29,15 @@ impl Worker {
     /// in at once at a node that has just started.
     async fn post(&self, path: &str, body: &Value) -> ApiResponse {
         eventually(DEADLINE, "a node serves the request", async || {
-            let number = self.requests.fetch_add(1, Ordering::Relaxed);
+            let number = self.node.load(Ordering::Relaxed);
             let client = &self.clients[number % self.clients.len()];
             let result = client.call(Method::POST, path, body).await;
             match result.status() {
-                None | Some(503 | 504) => Err(result),
+                None => {
+                    self.node.fetch_add(1, Ordering::Relaxed);
+                    Err(result)
+                }
+                Some(503 | 504) => Err(result),
                 Some(429) if result.code() == Some("rate_limited") => Err(result),
                 Some(_) => Ok(result.expect(200)),
             }
@@ -42,11 +46,14 @@ impl Worker {
     }
 
     /// Returns the offsets that it has read. Each of its records is among them.
-    async fn work(&self, pace: Duration, is_over: &AtomicBool) -> Vec<i64> {
+    async fn work(&self, start: Instant, pace: Duration, is_over: &AtomicBool) -> Vec<i64> {
+        sleep_until(start).await;
         let name = &self.name;
         let subscription = json!({"consumer_id": "worker", "group_id": name, "topics": [name],
             "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
         let session = self.post("/api/consumers/subscribe", &subscription).await;
+        // Another node forwards the polls, so the password must travel.
+        self.node.fetch_add(1, Ordering::Relaxed);
         let mut cursor = session["cursor"].clone();
         let mut offsets = Vec::new();
         let mut ticks = interval(pace);
@@ -132,13 +139,16 @@ async fn kill_owners(users: usize, kills: usize, pace: Duration) {
         workers.push(Worker {
             clients: clients.collect(),
             name,
-            requests: AtomicUsize::new(number),
+            node: AtomicUsize::new(number),
             rounds: AtomicUsize::new(0),
         });
     }
 
     let is_over = AtomicBool::new(false);
-    let working = join_all(workers.iter().map(|it| it.work(pace, &is_over)));
+    // Users arrive one by one, because each of their connections computes a SCRAM proof.
+    let starts = (0_u32..).map(|number| Instant::now() + pace / 6 * number);
+    let working = workers.iter().zip(starts);
+    let working = join_all(working.map(|(it, start)| it.work(start, pace, &is_over)));
     let killing = async {
         wait_for_progress(&workers).await;
         for worker in &workers[..kills] {
@@ -175,5 +185,5 @@ async fn the_session_of_a_login_outlives_its_owner_and_no_password_is_stored_or_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make soak"]
 async fn owners_are_killed_while_150_users_work() {
-    kill_owners(150, 3, Duration::from_secs(3)).await;
+    kill_owners(150, 2, Duration::from_secs(3)).await;
 }

@@ -268,7 +268,7 @@ impl OwnerCall for ConsumeParameters {
         call: &Call<'_>,
     ) -> Result<(), Problem> {
         if self.format.needs_schemas() && !node.kafka.has_schema_registry() {
-            return Err(schema_registry_not_configured().into());
+            return Err(schema_registry_not_configured());
         }
         Span::current().record("group", self.group_id.as_str());
         if call.routed.is_forwarded() {
@@ -322,7 +322,7 @@ impl OwnerCall for ConsumeParameters {
     fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {
         let is_wait_over = call.is_wait_over(&problem, call.times.wait_end);
         if is_wait_over || problem.code == Code::ConsumerNotFound {
-            return Ok(empty_response(self)?);
+            return empty_response(self);
         }
         Err(problem)
     }

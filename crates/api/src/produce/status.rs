@@ -88,7 +88,7 @@ impl OwnerCall for GetStatus {
         let outcome = match status {
             Some(status) => outcome_of(id, &status),
             None if node.identity.is(&id.node) => {
-                return Err(request_not_found(&id.to_text()).into());
+                return Err(request_not_found(&id.to_text()));
             }
             // The node is lost, or an earlier process of this node accepted the request.
             None => lost_request(id),
@@ -104,7 +104,7 @@ impl OwnerCall for GetStatus {
             return Err(problem);
         }
         let detail = "The node that accepted this request cannot be reached; try again.";
-        Err(Problem::new(Code::OwnerUnavailable, detail).into())
+        Err(Problem::new(Code::OwnerUnavailable, detail))
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {

@@ -221,7 +221,7 @@ impl OwnerCall for Write {
         }
         transactions(here.node, here.call, &[])?.count(result.as_ref().map_err(Some));
         let outcome = result.map_err(Problem::from)?;
-        Ok(respond(&outcome, &self.records, None)?)
+        respond(&outcome, &self.records, None)
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
@@ -316,7 +316,7 @@ impl OwnerCall for WriteAndCommitInput {
             }
             _ => self.cursor.clone(),
         };
-        Ok(respond(&outcome, &self.records, Some(cursor))?)
+        respond(&outcome, &self.records, Some(cursor))
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {

@@ -256,7 +256,7 @@ impl OwnerCall for ReceiveParameters {
             to.known = node.queues.lookup(&to.name);
         }
         if self.format.needs_schemas() && !node.kafka.has_schema_registry() {
-            return Err(schema_registry_not_configured().into());
+            return Err(schema_registry_not_configured());
         }
         Ok(())
     }
@@ -309,10 +309,10 @@ impl OwnerCall for ReceiveParameters {
             }
             Err(error) => Err(error.into()),
         };
-        Ok(replied.map_err(|problem| match ack_results {
+        replied.map_err(|problem| match ack_results {
             Some(results) => problem.with("ack_results", json!(results)),
             None => problem,
-        })?)
+        })
     }
 
     fn without_recipient(&self, problem: Problem, call: &Call<'_>) -> Result<Payload, Problem> {

@@ -152,7 +152,7 @@ async fn commit_held(here: &Here<'_, ToInstance>, what: Commit) -> Result<Offset
         // this number.
         Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
             let detail = "At least one offset was not committed, because it may be from before the group's offsets were reset or the topic was created again. Poll again, and commit the records that you get then.";
-            Err(illegal_state(detail).numbered(REFUSED).into())
+            Err(illegal_state(detail).numbered(REFUSED))
         }
         Err(error) => Err(error.into()),
     }
@@ -170,12 +170,12 @@ async fn commit_from_outside(here: &Here<'_, ToInstance>, offsets: Offsets) -> R
     let refusal = |detail| Problem::new(Code::GroupHasMembers, detail).numbered(REFUSED);
     if here.node.queues.uses_group(&group) {
         let detail = "The offsets were not committed, because this is the group of a queue. Use another group.";
-        return Err(refusal(detail).into());
+        return Err(refusal(detail));
     }
     match admin.commit(group, offsets).await {
         Err(KafkaError::GroupHasMembers) => {
             let detail = "Kafka has refused the commit, because the group has members and this instance is not one of them. Stop the members first, or subscribe the instance.";
-            Err(refusal(detail).into())
+            Err(refusal(detail))
         }
         committed => Ok(committed?),
     }
@@ -223,7 +223,7 @@ fn require_reached(
         at.partition, at.topic
     );
     let refusal = Problem::new(Code::PartitionNotAssigned, detail);
-    Err(refusal.numbered(REFUSED).into())
+    Err(refusal.numbered(REFUSED))
 }
 
 fn admin_of<'a>(here: &Here<'a, ToInstance>) -> Admin<'a> {

@@ -89,7 +89,7 @@ impl OwnerCall for CommitOffsets {
                     Commit::Delivered => fault.to_owned(),
                     _ => format!("has a cursor that {fault}"),
                 };
-                return Err(invalid_field("cursor", message).into());
+                return Err(invalid_field("cursor", message));
             }
             committed => committed?,
         };

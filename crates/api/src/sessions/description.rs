@@ -151,7 +151,7 @@ impl OwnerCall for Describe {
     async fn run(&self, here: Here<'_, SessionEntry>) -> Result<Self::Output, Problem> {
         let ownership = &here.node.ownership;
         let describing = ownership.describe_session(here.target.clone(), here.call.deadline());
-        Ok(json_payload(&response(describing.await?))?)
+        json_payload(&response(describing.await?))
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {

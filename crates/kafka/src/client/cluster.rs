@@ -94,7 +94,9 @@ impl ClientContext for ClusterContext {
     fn error(&self, error: KafkaError, reason: &str) {
         self.refused_logins.note(&error);
         match error.rdkafka_error_code() {
-            Some(Code::Authentication | Code::SaslAuthenticationFailed) => {
+            Some(Code::Authentication | Code::SaslAuthenticationFailed)
+                if !reason.contains(LOCAL_ERROR) =>
+            {
                 replace(&self.auth_error, Some(reason));
             }
             Some(Code::AllBrokersDown) => self.outage.report_down(Instant::now()),
@@ -192,8 +194,7 @@ impl KafkaCluster {
             if !ffi::learned_brokers(cluster.native()).is_empty() {
                 return Ok(true);
             }
-            let refusal = cluster.client.context().auth_error.lock().clone();
-            if refusal.is_some_and(|reason| !reason.contains(LOCAL_ERROR)) {
+            if cluster.client.context().auth_error.lock().is_some() {
                 return Ok(false);
             }
         }

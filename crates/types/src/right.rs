@@ -90,7 +90,7 @@ impl fmt::Display for Right {
             Self::ManageQueue(queue) => write!(f, "manage queue {queue}"),
             Self::ViewSchema(subject) => write!(f, "view the schemas of subject {subject}"),
             Self::RegisterSchema(subject) => write!(f, "register schemas under subject {subject}"),
-            Self::ManageTopic(topic) => write!(f, "create or delete topic {topic}"),
+            Self::ManageTopic(topic) => write!(f, "create, change or delete topic {topic}"),
             Self::PushQueue(queue) => write!(f, "push queue {queue}"),
         }
     }

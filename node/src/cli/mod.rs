@@ -53,7 +53,7 @@ enum CliCommand {
     #[command(hide = true)]
     SchemaWorker,
     #[command(flatten)]
-    Client(sluice_cli::Command),
+    Client(Box<sluice_cli::Command>),
     /// Creates a new cluster from one node, after a majority was lost
     Recover(recover::Args),
     /// Copies the sessions and queues of a stopped cluster into a new one

@@ -42,6 +42,7 @@ mod jars;
     clippy::module_inception,
     reason = "each file has the name of its main type, here Kafka"
 )]
+mod java;
 mod kafka;
 mod leaders;
 mod network_fault;

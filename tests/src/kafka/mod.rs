@@ -14,7 +14,7 @@
 //! segments.rs       reads the segment files of a broker
 //! groups.rs         consumer groups
 //! other_groups.rs   the groups of Kafka Streams, share consumers and Kafka Connect
-//! tools.rs          runs Kafka's command-line programs
+//! java.rs           runs Java with the jars of the brokers
 //! users.rs          users and their passwords
 //! acl.rs            the permissions of users
 //! quotas.rs         quotas of clients

@@ -294,6 +294,11 @@ impl Broker {
         &self.listeners
     }
 
+    /// Returns the Java program and the jars that run the broker.
+    pub(crate) fn jars(&self) -> &Jars {
+        &self.jars
+    }
+
     /// Starts the broker's process and returns at once.
     pub(crate) fn launch(&self) -> Result<(), Error> {
         let data = self.file("data");

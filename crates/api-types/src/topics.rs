@@ -116,6 +116,8 @@ pub struct ChangeTopicRequest {
     pub partitions: Option<Integer<1, 100_000>>,
     /// New values of Kafka's settings, by name. `null` restores the brokers' default.
     pub configs: Option<TopicConfigChanges>,
+    /// The names of further settings that get the brokers' default, for clients that cannot send `null`.
+    pub reset_configs: Option<Vec<String>>,
 }
 
 #[derive(Serialize, Deserr)]

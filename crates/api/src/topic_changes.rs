@@ -54,9 +54,15 @@ async fn change(
     request: &RequestContext,
     Change { topic, body }: Change,
 ) -> Result<Reply, Problem> {
+    let resets = body
+        .reset_configs
+        .into_iter()
+        .flatten()
+        .map(|name| (name, None));
+    let values = body.configs.into_iter().flat_map(|it| it.0);
     let change = TopicChange {
         partitions: body.partitions.map(|it| it.count() as usize),
-        configs: body.configs.map(|it| it.0).unwrap_or_default(),
+        configs: resets.chain(values).collect(),
         is_validate_only: false,
     };
     let added = TopicAdmin::new(request, &topic)?.change(&change).await?;

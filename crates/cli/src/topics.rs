@@ -141,6 +141,7 @@ async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
         .json(&ChangeTopicRequest {
             partitions: args.partitions.map(|count| Integer(count.into())),
             configs: Some(TopicConfigChanges(resets.chain(configs).collect())),
+            reset_configs: None,
         });
     let topic: TopicDescription = client.fetch(request).await?;
     let mut text = describe(&topic);

@@ -91,3 +91,18 @@ async fn records_that_a_session_would_never_get_do_not_count() {
     wait_until_caught_up(&topic.subscribe(latest).await).await;
     wait_until_caught_up(&topic.subscribe(json!({"filter": {"key": "none"}})).await).await;
 }
+
+#[tokio::test]
+async fn a_job_is_told_that_its_topic_was_deleted() {
+    let topic = TestTopic::create(1).await;
+    let job = topic.subscribe(json!({})).await;
+    wait_until_caught_up(&job).await;
+
+    topic.kafka().delete_topic(topic.name()).await.unwrap();
+
+    eventually(DEADLINE, "the poll names the missing topic", async || {
+        let poll = json!({"timeout_ms": 100, "check_caught_up": true});
+        job.consume(poll).await.text.contains("topic_not_found")
+    })
+    .await;
+}

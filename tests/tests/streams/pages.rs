@@ -176,6 +176,7 @@ async fn bad_input_for_a_page_is_refused() {
         ("offset=0", "partition"),
         ("from=1798761600", "from"),
         ("from=5&until=4", "until"),
+        ("partition=0&partition=1", "partition"),
         ("max_records=10001", "max_records"),
     ] {
         let refused = get(topic.client(), topic.name(), query).await;

@@ -40,6 +40,10 @@ async fn a_team_changes_and_deletes_its_topic() {
     platform.produce(&topic, &[], record).await.expect(200);
 
     let change = json!({"configs": {"compression.type": null, "retention.ms": WEEK}});
+    let reset = json!({"reset_configs": ["compression.type"]});
+    let changed = team.call(Method::PATCH, &path, reset).await.expect(200);
+    let own = changed["own_configs"].as_array().unwrap();
+    assert!(!own.contains(&json!("compression.type")), "{own:?}");
     let changed = team.call(Method::PATCH, &path, change).await.expect(200);
     assert_eq!(changed["own_configs"], json!(["retention.ms"]));
     assert_eq!(

@@ -66,7 +66,7 @@ pub(super) use with_selector;
 pub struct RecordTime(pub i64);
 
 inline_schema!(
-    RecordTime = json!({"type": ["integer", "string"], "examples": [1_769_860_800_000_i64]})
+    RecordTime = json!({"type": ["integer", "string"], "format": "int64", "examples": ["2026-01-31T12:00:00Z"]})
 );
 
 impl RecordTime {

@@ -28,7 +28,9 @@ impl ApiTime {
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub struct FromTime(pub Option<Timestamp>);
 
-inline_schema!(FromTime = json!({"type": ["string", "integer"], "examples": ["earliest"]}));
+inline_schema!(
+    FromTime = json!({"type": ["string", "integer"], "format": "int64", "examples": ["earliest"]})
+);
 
 impl FromTime {
     /// # Errors
@@ -51,7 +53,9 @@ impl Serialize for FromTime {
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub struct UntilTime(pub Option<Timestamp>);
 
-inline_schema!(UntilTime = json!({"type": ["string", "integer"], "examples": ["latest"]}));
+inline_schema!(
+    UntilTime = json!({"type": ["string", "integer"], "format": "int64", "examples": ["latest"]})
+);
 
 impl UntilTime {
     /// # Errors

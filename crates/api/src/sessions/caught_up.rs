@@ -39,6 +39,8 @@ async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
             (partitions.topics().keys().cloned().collect(), false)
         }
     };
+    // A selector leaves a deleted topic out by itself. Otherwise the job would never end.
+    let follows_topics = spec.options.selector.is_some();
     let request = LagRequest {
         group: spec.group_id,
         topics,
@@ -54,12 +56,8 @@ async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
     match here.node.guarded.group_lag(caller, &admin, request).await {
         Ok(lag) => Ok(lag == 0),
         // The next poll asks again.
-        Err(
-            Error::KafkaTimeout
-            | Error::KafkaUnavailable(_)
-            | Error::LimitReached(_)
-            | Error::TopicNotFound(_),
-        ) => Ok(false),
+        Err(Error::KafkaTimeout | Error::KafkaUnavailable(_) | Error::LimitReached(_)) => Ok(false),
+        Err(Error::TopicNotFound(_)) if follows_topics => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

@@ -116,12 +116,25 @@ impl<T: RequestType> Fields<T> {
         }
     }
 
-    /// All values are strings. If a parameter is given twice, the last one counts.
+    /// All values are strings. A declared parameter with several values is an error, because
+    /// choosing one would drop what the client has asked for with the others.
     pub fn from_query(query: &str, errors: FieldErrors) -> Self {
         let parameters = form_urlencoded::parse(query.as_bytes())
             .filter(|(name, value)| !(name.is_empty() && value.is_empty()))
-            .map(|(name, value)| (name.into_owned(), value.into()));
-        Self::new(parameters.collect(), Source::Query, errors)
+            .map(|(name, value)| (name.into_owned(), Value::from(value)));
+        let mut fields = Self::new(Map::new(), Source::Query, errors);
+        for (name, value) in parameters {
+            let is_declared = || fields.declared.iter().any(|field| field.name == name);
+            let differs = fields
+                .sent
+                .get(&name)
+                .is_some_and(|earlier| *earlier != value);
+            if differs && is_declared() && fields.errors.is_empty() {
+                fields.add_error(&name, "must be given only once");
+            }
+            fields.sent.insert(name, value);
+        }
+        fields
     }
 
     /// Like [`from_query`](Self::from_query), for a request that also has the parameters of a

@@ -99,6 +99,14 @@ impl Schemas {
             // A parameter cannot be `null`.
             let mut schema = property.pointer("/oneOf/0").unwrap_or(property).clone();
             self.complete(&mut schema);
+            // A parameter is text in any case, and generated clients cannot write a choice of types.
+            let types = schema["type"].as_array();
+            if types.is_some_and(|types| types.contains(&json!("string"))) {
+                schema["type"] = json!("string");
+                if let Some(schema) = schema.as_object_mut() {
+                    schema.remove("format");
+                }
+            }
             let description = schema
                 .as_object_mut()
                 .and_then(|schema| schema.remove("description"));

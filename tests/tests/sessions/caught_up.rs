@@ -102,7 +102,7 @@ async fn a_job_is_told_that_its_topic_was_deleted() {
 
     eventually(DEADLINE, "the poll names the missing topic", async || {
         let poll = json!({"timeout_ms": 100, "check_caught_up": true});
-        job.consume(poll).await.text.contains("topic_not_found")
+        job.consume(poll).await.code() == Some("topic_not_found")
     })
     .await;
 }

@@ -16,10 +16,9 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 /// The places of the node, and of one address. One user has one place for each address.
 const PLACES: usize = 16;
 pub(super) const PLACES_OF_ADDRESS: usize = 4;
-/// How long a login waits behind others for the same user from the same address.
-const USER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for other users. After a restart, hundreds of them can come from one address.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a login waits behind others. After a restart, hundreds of users can come from one address,
+/// and a new password can share its address with clients that keep sending wrong ones.
+const MAX_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) struct Attempts {
     of_user: Permits<(Option<IpAddr>, PrincipalName)>,
@@ -49,13 +48,13 @@ impl Attempts {
         principal: &PrincipalName,
     ) -> Option<Attempt> {
         let user = (address, principal.clone());
-        let of_user = timeout(USER_TIMEOUT, self.of_user.acquire(Some(&user))).await;
-        let of_user = of_user.ok()?;
-        let of_address = timeout(ADDRESS_TIMEOUT, self.of_address.acquire(Some(&address))).await;
-        Some(Attempt {
-            _of_user: of_user,
-            _of_address: of_address.ok()?,
-        })
+        let waiting = async {
+            Attempt {
+                _of_user: self.of_user.acquire(Some(&user)).await,
+                _of_address: self.of_address.acquire(Some(&address)).await,
+            }
+        };
+        timeout(MAX_WAIT, waiting).await.ok()
     }
 }
 

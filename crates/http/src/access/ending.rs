@@ -1,4 +1,4 @@
-//! Notifies a stream when its credential expires or its caller loses a right.
+//! Notifies a stream or a waiting poll when its credential expires or its caller loses a right.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! The handler of a request for a session or a queue runs on the entry node: it parses the request,
 //! makes a call, and responds with its output.
 
+use futures::future::OptionFuture;
+use sluice_access_rules::RequiredRights;
 use sluice_calls::problem::Problem;
-use sluice_calls::{Addressed, Call, RequestStep, ServedCall};
+use sluice_calls::{Addressed, Call, Effect, RequestStep, ServedCall};
 use sluice_cluster::peers::{PeerCall, ask_living_nodes};
 use sluice_cluster::sessions::ServedBy;
 use sluice_raft::Node;
@@ -15,12 +17,19 @@ use crate::state::AppState;
 /// Serves a request whose handler makes a [call](RequestContext::call_owner) to an owner.
 ///
 /// # Errors
-/// Those of the handler.
+/// Those of the handler, and that of a Kafka login which ends while a poll waits.
 pub async fn serve_routed(
     mut request: RequestContext,
     handler: impl AsyncFnOnce(&mut RequestContext) -> Result<Reply, Problem>,
 ) -> Result<Reply, Problem> {
-    let result = handler(&mut request).await;
+    // A poll can wait for minutes, and Kafka keeps the connections of a login that it no longer accepts.
+    let is_poll_of_login = request.effect() == Effect::Poll && request.caller().has_kafka_login();
+    let ending = is_poll_of_login.then(|| Box::pin(request.access_end(&RequiredRights::default())));
+    let result = tokio::select! {
+        biased;
+        result = handler(&mut request) => result,
+        Some(problem) = OptionFuture::from(ending) => Err(problem),
+    };
     request.leave_window(&result);
     result
 }

@@ -85,7 +85,10 @@ async fn a_changed_password_ends_requests_and_streams_within_a_minute_but_not_th
     let stream = open_stream(&old, &team).await;
 
     kafka.add_scram_user(&team, "changed").await.unwrap();
-    let last = tokio::time::timeout(MINUTE, stream.last()).await.unwrap();
+    let poll = old.consume("worker", json!({"timeout_ms": 300_000}));
+    let ended = tokio::time::timeout(MINUTE, async { tokio::join!(stream.last(), poll) });
+    let (last, polled) = ended.await.unwrap();
+    polled.expect_problem(401, "unauthorized");
     assert_eq!(last.data["code"], "unauthorized");
     produce(&old, &team)
         .await

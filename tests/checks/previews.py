@@ -13,7 +13,7 @@ from live import Failure, say
 from queue_tasks import WEEK_MS, Worker
 
 # Several partitions, so that both brokers lead some.
-TOPICS = {"backlog": 4, "reminders": 4, "letters": 1, "parcels": 1, "postings": 1}
+TOPICS = {"backlog": 4, "reminders": 4, "letters": 1, "parcels": 1, "postings": 1, "archives": 1}
 
 
 class Queue(Worker):
@@ -81,6 +81,9 @@ def check(harness, clients, page):
     redrive(harness, Queue(harness, clients, "letters"), page)
     hand_over(harness, Queue(harness, clients, "parcels"), page)
     skip(harness, page)
+    delete_group(harness, page)
+    end_session(harness, clients, page)
+    take_back_and_delete(harness, Queue(harness, clients, "archives"), page)
 
 
 def replay(harness, queue, page):
@@ -201,24 +204,23 @@ def hand_over(harness, queue, page):
     command.shows("start the consumers")
 
 
-def skip(harness, page):
-    def reset(offset):
-        body = {"offsets": {"postings": {"0": offset}}, "create": True}
-        live.wait(
-            "the group is reset", lambda: admin(harness, "POST", "groups/books/reset-offsets", body)["complete"], 60
-        )
+def reset_books(harness, offset, topic="postings"):
+    body = {"offsets": {topic: {"0": offset}}, "create": True}
+    live.wait("the group is reset", lambda: admin(harness, "POST", "groups/books/reset-offsets", body)["complete"], 60)
 
+
+def skip(harness, page):
     def expect_offset(offset):
         if (found := admin(harness, "GET", "groups/books")["partitions"][0]["committed"]) != offset:
             raise Failure(f"the group must be at {offset}, and is at {found}")
 
     harness.call("fill", topic="postings", records=1300)
-    reset(20)
+    reset_books(harness, 20)
     page.open("groups/books?topic=postings&partition=0", "Committed offset\n20")
     page.use("main button", "Skip")
     command = Command(harness, "groups reset-offsets books postings --to latest")
     command.shows("skipped: up to 1280,")
-    reset(3)
+    reset_books(harness, 3)
     page.sees("Committed offset\n3")
     page.confirm("Skip the record at offset 20?")
     page.close("Nothing was skipped, because the group has moved to offset 3.")
@@ -234,3 +236,67 @@ def skip(harness, page):
     page.confirm("Reset the offsets of books?")
     page.close("The offsets are reset")
     expect_offset(1234)
+
+    # The page behind the dialog follows the group, and the preview does not.
+    page.use("button", "Reset offsets")
+    page.choose("dialog [name=kind]", "latest")
+    page.sees("Up to 66 records skipped", within="dialog")
+    reset_books(harness, 1200)
+    page.sees("Committed offset\n1,200")
+    page.confirm("Up to 66 records skipped")
+    page.sees("Left as they are", "Up to 66 records skipped", within="dialog")
+    expect_offset(1200)
+    page.use("dialog button", "Refresh the preview")
+    page.sees("Up to 100 records skipped", within="dialog")
+    page.show_as("light", "phone")
+    if page.browser.run("(it => it.scrollWidth > it.clientWidth)(document.querySelector('dialog .scroll'))"):
+        raise Failure("the preview of a reset is wider than a phone")
+    page.show_as("light", "laptop")
+    page.press("Escape")
+
+
+def delete_group(harness, page):
+    """The group gets an offset in a topic that the question has not named."""
+    page.open("groups/books", "The group has no members.")
+    page.use("button", "Delete")
+    command = Command(harness, "groups delete books")
+    command.shows("with its offsets in postings?")
+    reset_books(harness, 0, "archives")
+    page.confirm("Its offsets in postings will be lost.")
+    page.close("Nothing was changed.", "offsets in archives")
+    command.confirm("now also has offsets in archives")
+    admin(harness, "DELETE", "groups/books")
+
+
+def end_session(harness, clients, page):
+    """Another session takes the id."""
+    clients.subscribe("clerk", "early", "postings")
+    page.open("sessions/clerk@shop", "early")
+    page.use("button", "End session")
+    admin(harness, "POST", "consumers/clerk@shop/end")
+    clients.subscribe("clerk", "late", "postings")
+    page.confirm("It leaves the group early")
+    page.close("Nothing was changed.", "a new one in the group late")
+    admin(harness, "POST", "consumers/clerk@shop/end")
+    for group in ("early", "late"):
+        admin(harness, "DELETE", f"groups/{group}")
+
+
+def take_back_and_delete(harness, queue, page):
+    """Somebody else is quicker to take a job back, and later resumes the queue."""
+    queue.produce(["hung"])
+    queue.expect("hung")
+    page.open("queues/archives?tab=messages&state=in_flight", queue.name)
+    page.use("td button", "Take back")
+    admin(harness, "POST", "queues/archives/messages/take-back", {"topic": "archives", "partition": 0, "offset": 0})
+    Worker(queue.clients, "healthy", "archives").expect("hung")
+    page.confirm("Take back: archives")
+    page.close("Nothing was changed.", "has since been delivered")
+    queue.expect_count("in_flight", 1)
+
+    admin(harness, "POST", "queues/archives/pause")
+    page.use("header button", "Delete")
+    admin(harness, "POST", "queues/archives/resume")
+    page.confirm("Delete archives?")
+    page.close("Nothing was changed.", "no longer paused")
+    queue.delete()

@@ -35,4 +35,5 @@ def check(harness, clients, page):
     page.open("sessions/legal-1")
     page.use("button", "End session")
     page.confirm("End the session legal-1")
+    page.close("has ended.")
     page.sees("on-call has ended it.")

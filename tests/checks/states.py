@@ -29,6 +29,7 @@ def groups(harness, clients, page):
     page.open("groups/idle", "The group has no members.")
     page.use("button", "Delete")
     page.confirm("It has no offsets.")
+    page.close("The group idle is deleted.")
     page.sees("Other groups in Kafka")
     page.open("groups/idle", "There is no such group.")
 
@@ -62,6 +63,7 @@ def groups(harness, clients, page):
     page.look("other-offsets")
     page.use("button", "Delete")
     page.confirm("Its offsets in stock will be lost.")
+    page.close("The group stock is deleted.")
     page.sees("Other groups in Kafka")
 
 

@@ -65,6 +65,7 @@ def check(harness, clients, page):
     page.sees("corp/maria has created it for scratch.", "corp/maria has paused it.")
     page.use("button", "Delete")
     page.confirm("Delete marias?")
+    page.close("The queue marias is deleted.")
     page.sees("Create a queue", without="marias")
     page.use("button", "Sign out")
     page.sees("Sign in", without="corp/maria")

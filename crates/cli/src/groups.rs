@@ -1,5 +1,6 @@
 //! `sluice groups` lists, shows and deletes consumer groups, and resets their offsets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use reqwest::Method;
@@ -103,9 +104,38 @@ pub(super) fn groups_table(page: &GroupList) -> String {
     format!("{table}\n{} of {} groups\n", page.groups.len(), page.total)
 }
 
-async fn delete(client: &Client, id: &str, is_confirmed: bool) -> Result<(), Failure> {
-    let question = format!("Delete the group {id} with its offsets?");
-    confirm(&question, is_confirmed)?;
+/// Returns the topics in which a group has offsets.
+async fn committed_topics(client: &Client, id: &str) -> Result<BTreeSet<String>, Failure> {
+    let group: GroupDescription = client.fetch(client.get(&["api", "groups", id])).await?;
+    let committed = group.partitions.iter().filter(|it| it.committed.is_some());
+    let others = group.other_offsets.0.topics().keys();
+    let topics = committed.map(|it| &it.topic).chain(others);
+    Ok(topics.map(|topic| topic.as_str().to_owned()).collect())
+}
+
+/// The request cannot carry the topics that the question has named, so this reads them again.
+async fn confirm_deletion(client: &Client, id: &str) -> Result<(), Failure> {
+    let shown = committed_topics(client, id).await?;
+    let question = if shown.is_empty() {
+        format!("Delete the group {id}, which has no offsets?")
+    } else {
+        let topics = Vec::from_iter(shown.iter().cloned()).join(", ");
+        format!("Delete the group {id} with its offsets in {topics}?")
+    };
+    confirm(&question, false)?;
+    let current = committed_topics(client, id).await?;
+    let added = Vec::from_iter(current.difference(&shown).cloned()).join(", ");
+    if added.is_empty() {
+        return Ok(());
+    }
+    let message = format!("Nothing was changed. The group now also has offsets in {added}.");
+    Err(Failure::new(EXIT_REFUSED, message))
+}
+
+async fn delete(client: &Client, id: &str, has_yes: bool) -> Result<(), Failure> {
+    if !has_yes {
+        confirm_deletion(client, id).await?;
+    }
     let request = client.request(Method::DELETE, &["api", "groups", id]);
     client.send(request).await?;
     client.print_text(&format!("{id} is deleted\n"));
@@ -219,8 +249,16 @@ async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure>
     if !args.yes {
         print_stderr(resets_table(resets).render());
     }
+    // If the group has moved on meanwhile, a skip must not become a rewind. Other resets must work
+    // while the group is being consumed, so nothing limits what they repeat.
+    let is_skip = args.offset.is_some() && repeated == 0;
+    let more = if is_skip {
+        ""
+    } else {
+        ", plus all that it reads past the new offsets until you confirm"
+    };
     let question = format!(
-        "Reset the offsets of {group} (records skipped: up to {skipped}, repeated: up to {repeated})?"
+        "Reset the offsets of {group} (records skipped: up to {skipped}, repeated: up to {repeated}{more})?"
     );
     confirm(&question, args.yes)?;
 
@@ -234,9 +272,7 @@ async fn reset_offsets(client: &Client, args: &ResetArgs) -> Result<(), Failure>
         });
         ByPartition(entries.collect())
     };
-    // If the group has moved on meanwhile, a skip must not become a rewind.
-    let expected =
-        (args.offset.is_some() && repeated == 0).then(|| offsets(|planned| planned.from));
+    let expected = is_skip.then(|| offsets(|planned| planned.from));
     let body = ResetOffsetsRequest {
         offsets: offsets(|planned| planned.to),
         from: expected,

@@ -28,8 +28,15 @@ fn parse_time(text: &str) -> Option<i64> {
     Some((now_millis() - millis(ago)).max(0))
 }
 
+/// Also accepts an offset as the console prints it, such as `1,100`.
 pub(super) fn parse_offset(text: &str) -> Result<Offset, String> {
-    OffsetInQuery::parse(text).map(|offset| offset.0)
+    let is_grouped = text.split(',').skip(1).all(|digits| digits.len() == 3);
+    let number = if is_grouped {
+        text.replace(',', "")
+    } else {
+        text.to_owned()
+    };
+    OffsetInQuery::parse(&number).map(|offset| offset.0)
 }
 
 /// Parses a duration such as `30s`, and returns its milliseconds.
@@ -48,6 +55,12 @@ fn millis(duration: Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_offset_may_have_thousands_separators() {
+        assert_eq!(parse_offset("1,100"), parse_offset("1100"));
+        assert!(parse_offset("1,1").is_err(), "a list is no offset");
+    }
 
     #[test]
     fn a_time_is_absolute_or_some_time_ago() {

@@ -202,7 +202,7 @@ pub(super) async fn run_now(queue: &Queue<'_>, args: &MessageArgs) -> Result<(),
 }
 
 pub(super) async fn take_back(queue: &Queue<'_>, args: &MessageArgs) -> Result<(), Failure> {
-    let done = "The message is delivered again. Its worker may still be running.\n";
+    let done = "The message will be delivered again. Its worker may still be running, and can acknowledge it until then.\n";
     act(queue, "take-back", args.body(), done).await
 }
 

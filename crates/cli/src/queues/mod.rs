@@ -187,7 +187,10 @@ async fn unfinished(queue: &Queue<'_>) -> Result<String, Failure> {
 
 async fn purge(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
     let figures = unfinished(queue).await?;
-    let question = format!("Drop all messages of {} ({figures})?", queue.name);
+    let question = format!(
+        "Drop all messages of {} ({figures}), and all that arrive until you confirm?",
+        queue.name
+    );
     confirm(&question, has_yes)?;
     show_progress(format_args!("Purging {}", queue.name));
     switch(queue, "purge", "The queue is purged.\n").await

@@ -84,15 +84,22 @@ pub(super) async fn log_bounds(
 pub(super) fn require_within(
     targets: &Offsets,
     logs: &PartitionMap<LogBounds>,
-) -> Result<(), Error> {
+) -> Result<(), Problem> {
     for (at, to) in targets.iter() {
         if let Some(log) = logs.get(&at).filter(|it| !(it.first..=it.end).contains(to)) {
-            return Err(Error::OffsetOutOfRange {
+            let (first, end) = (log.first, log.end);
+            let detail = format!(
+                "Offset {to} is outside the log of {at}. Choose one from {first} to {end}."
+            );
+            let mut problem = Problem::from(Error::OffsetOutOfRange {
                 partition: at,
                 position: Some(*to),
-                first: log.first,
-                end: log.end,
+                first,
+                end,
             });
+            // The usual text gives advice for sessions.
+            problem.detail = detail.into();
+            return Err(problem);
         }
     }
     Ok(())

@@ -17,6 +17,8 @@ import { html, useLayoutEffect, useRef, useState } from './preact.js';
  * @property {string} [method]
  * @property {(fields: Record<string, string>) => object | string} [body] Makes the request's body from the named fields among the children.
  * @property {(response: any) => string | void} [done] Describes the response, or throws if it is a failure. Without a text, the dialog closes.
+ * @property {() => Promise<string | false>} [recheck] For a request that cannot carry the bound of its question. Reads the target
+ *   again, and says how it differs from what the dialog shows. If it does, the request is not sent.
  * @property {boolean} [danger]
  * @property {boolean} [isIncomplete] Whether the request cannot be sent yet.
  * @property {Record<string, string>} [inputs] For each field of the API, the name of its input, if that is another.
@@ -99,10 +101,21 @@ export function FormError({ error }) {
 }
 
 /**
+ * Throws if the target of a dialog has changed or cannot be read, or if the user has stopped waiting for it.
+ * @param {DialogProps['recheck']} recheck
+ * @param {AbortSignal} signal
+ */
+async function requireUnchanged(recheck, signal) {
+  const obstacle = await recheck?.().catch(error => error.message);
+  if (obstacle) throw new Error(`Nothing was changed. ${obstacle}`);
+  if (signal.aborted) throw new Error('Nothing was changed.');
+}
+
+/**
  * Asks a question, sends the request, and shows its result until the user closes it.
  * @param {DialogProps} props
  */
-export function Dialog({ label, question, method = 'POST', path, body, done, danger, isIncomplete, inputs, run = sendOnce, children }) {
+export function Dialog({ label, question, method = 'POST', path, body, done, recheck, danger, isIncomplete, inputs, run = sendOnce, children }) {
   const dialog = useRef();
   const running = useRef();
   const [fields, setFields] = useState({});
@@ -121,7 +134,9 @@ export function Dialog({ label, question, method = 'POST', path, body, done, dan
     event.preventDefault();
     running.current = new AbortController();
     setState({ isBusy: true });
-    const outcome = await run(path, { ...request(), signal: running.current.signal })
+    const { signal } = running.current;
+    const outcome = await requireUnchanged(recheck, signal)
+      .then(() => run(path, { ...request(), signal }))
       .then(response => ({ result: done?.(response) }))
       .catch(error => ({ error }));
     running.current = null;

@@ -1,7 +1,7 @@
 // The list of consumer groups, and one group.
 
 import { Alerts, alertBadge, Backlog, useAlerts } from './alerts.js';
-import { link, useData, withQuery } from './data.js';
+import { get, link, useData, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import { CreateQueue } from './moving.js';
 import { ago, badge, Card, Facts, Notice, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
@@ -52,11 +52,25 @@ export function Groups({ query }) {
   <//>`;
 }
 
+/** Returns the topics in which a group has offsets. */
+function committedTopics({ partitions, other_offsets }) {
+  const read = partitions.filter(it => it.committed != null).map(it => it.topic);
+  return [...new Set([...read, ...Object.keys(other_offsets)])];
+}
+
 function DeleteGroup({ name, topics }) {
+  const path = `api/groups/${encodeURIComponent(name)}`;
+  const recheck = async () => {
+    const added = committedTopics(await get(path)).filter(topic => !topics.includes(topic));
+    return added.length > 0 && `The group now also has offsets in ${added.join(', ')}.`;
+  };
+  const done = () => {
+    location.assign(link('groups'));
+    return `The group ${name} is deleted.`;
+  };
   const loss = topics.length > 0 ? `Its offsets in ${topics.join(', ')} will be lost.` : 'It has no offsets.';
   return html`
-    <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path="api/groups/${encodeURIComponent(name)}"
-      done=${() => void location.assign(link('groups'))}>
+    <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path=${path} recheck=${recheck} done=${done}>
       <p>${loss} If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
     <//>`;
 }
@@ -87,8 +101,7 @@ export function Group({ name, query }) {
   const isNoQueue = queues?.every(listed => listed.queue !== name);
   const takeOver = topics.length > 0 && isNoQueue && html`<${CreateQueue} group=${name} topics=${topics} />`;
   const isEmpty = members?.length === 0 && sessions.data?.total === 0 && !group.data.partial;
-  const committed = [...partitions, ...others].filter(it => it.committed != null);
-  const remove = isEmpty && isNoQueue && html`<${DeleteGroup} name=${name} topics=${[...new Set(committed.map(it => it.topic))]} />`;
+  const remove = isEmpty && isNoQueue && html`<${DeleteGroup} name=${name} topics=${committedTopics(group.data)} />`;
   if (exists === false) {
     return html`<${Page} title=${name} parent="groups" sources=${[group]}><${Notice} tone="plain" title="There is no such group." /><//>`;
   }

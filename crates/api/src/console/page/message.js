@@ -1,6 +1,6 @@
 // One message of a queue: its page, its state, and what can be done with it.
 
-import { link } from './data.js';
+import { get, link, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, text, to, words } from './parts.js';
 import { html } from './preact.js';
@@ -38,14 +38,16 @@ const ACTIONS = {
   take_back: {
     label: 'Take back',
     path: 'messages/take-back',
-    effect: 'It is delivered again immediately. Its worker can no longer acknowledge it, but may still be running.',
+    effect: 'It becomes ready for another delivery. Its worker may still be running, and can acknowledge it until then.',
     result: 'The message is taken back.',
+    recheck: laterDelivery,
   },
   reject: {
     label: 'Reject',
     path: 'messages/reject',
     effect: 'It becomes a dead letter, which you can redrive later.',
     result: 'The message is a dead letter.',
+    recheck: laterDelivery,
     danger: true,
   },
   cancel: {
@@ -72,19 +74,35 @@ function checkApplied({ applied, state, result, redriven, discarded }) {
   throw new Error(`Nothing was changed. ${current ? `The state of the message is now: ${words(current)}.` : 'The message is no longer a dead letter.'}`);
 }
 
-/** The buttons for the `actions` of a message in the queue `name`. */
-export function MessageActions({ name, message }) {
+/** By how many milliseconds the page's clock may gain on that of the queue. */
+const CLOCK_TOLERANCE = 500;
+
+/** Says so if a worker has got the message since `shownAt`. The node itself refuses an action that does not fit the state. */
+async function laterDelivery(name, shown, shownAt) {
+  const { topic, partition, offset, timestamp } = shown;
+  const elapsed = Date.now() - shownAt;
+  const { messages } = await get(withQuery(`api/queues/${name}/messages`, { topic, partition, offset, timestamp }));
+  const current = messages.find(it => it.state === 'in_flight');
+  if (!current) return false;
+  // A delivery that is taken back does not count, so only its age tells it from the next one to the same worker.
+  const isAsOld = shown.state === 'in_flight' && current.in_flight_ms + CLOCK_TOLERANCE >= shown.in_flight_ms + elapsed;
+  const isSame = isAsOld && current.delivery_count === shown.delivery_count && current.worker === shown.worker;
+  return !isSame && `The message has since been delivered to ${current.worker ?? 'a worker'}.`;
+}
+
+/** The buttons for the `actions` of a message in the queue `name`. `shownAt` is when the page has got the message. */
+export function MessageActions({ name, message, shownAt }) {
   const { topic, partition, offset, timestamp } = message;
   const body = ({ reason }) => ({ topic, partition, offset, timestamp: timestamp ?? undefined, reason: reason || undefined });
   return message.actions.map(action => {
-    const { label, path, effect, result, danger } = ACTIONS[action];
+    const { label, path, effect, result, recheck, danger } = ACTIONS[action];
     const done = response => {
       checkApplied(response);
       return result;
     };
     return html`
       <${Action} key=${action} label=${label} danger=${danger} question="${label}: ${position(message)}?" path="api/queues/${name}/${path}"
-        body=${body} done=${done}>
+        body=${body} recheck=${recheck && (() => recheck(name, message, shownAt))} done=${done}>
         <p>${effect}</p>
         ${action === 'reject' && html`<label>Reason<input name="reason" maxlength="500" autofocus /></label>`}
       <//>`;
@@ -96,9 +114,9 @@ const Payload = ({ record }) => html`
     ${record ? html`<${RecordDetails} record=${record} />` : html`<p class="empty">The record cannot be read. Kafka may have deleted it.</p>`}
   <//>`;
 
-function Details({ name, message }) {
+function Details({ name, message, shownAt }) {
   const { tone, meaning } = STATES[message.state];
-  const actions = html`<span class="actions"><${MessageActions} name=${name} message=${message} /></span>`;
+  const actions = html`<span class="actions"><${MessageActions} name=${name} message=${message} shownAt=${shownAt} /></span>`;
   return html`
     <${Notice} tone=${tone === 'info' ? 'plain' : tone} title=${words(message.state)} action=${actions}>${meaning}<//>
     <${Facts} facts=${{
@@ -127,6 +145,6 @@ export function Message({ name, query }) {
   return html`<${Page} title=${position(selector)} parent="queues" within=${name} sources=${[search]}>
     ${entries.length === 0 && html`<${Notice} tone="plain" title=${missing} />`}
     ${entries.length > 1 && html`<${Notice} tone="warn" title="Several messages have this position.">This happens when a topic is deleted and created again.<//>`}
-    ${entries.map(message => html`<${Details} key=${message.timestamp} name=${name} message=${message} />`)}
+    ${entries.map(message => html`<${Details} key=${message.timestamp} name=${name} message=${message} shownAt=${search.at} />`)}
   <//>`;
 }

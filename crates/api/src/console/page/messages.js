@@ -54,7 +54,7 @@ export function Messages({ queue, query }) {
     ['Attempts', message => number(message.delivery_count), 'n wide'],
     ['Worker', message => text(message.worker), 'wide cut'],
     ['Last error', message => text(message.reason), 'wide cut'],
-    ['', message => html`<${MessageActions} name=${name} message=${message} />`, 'n wide'],
+    ['', message => html`<${MessageActions} name=${name} message=${message} shownAt=${search.at} />`, 'n wide'],
   ];
   return html`
     <${Filters} queue=${queue} query=${query} clears=${['position']}>

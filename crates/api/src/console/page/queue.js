@@ -1,7 +1,7 @@
 // One queue: its figures, its status, and the tabs for its messages, dead letters and replays.
 
 import { Alerts, QueueCharts, useAlerts } from './alerts.js';
-import { link, useData, withQuery } from './data.js';
+import { get, link, useData, withQuery } from './data.js';
 import { DeadLetters } from './dead-letters.js';
 import { Action } from './dialog.js';
 import { Messages } from './messages.js';
@@ -167,6 +167,22 @@ function Status({ queue, alerts }) {
     </div>`;
 }
 
+function DeleteQueue({ name }) {
+  const recheck = async () => {
+    const { queues } = await get('api/queues');
+    return queues.some(it => it.queue === name && !it.paused) && 'The queue is no longer paused.';
+  };
+  const done = () => {
+    location.assign(link('queues'));
+    return `The queue ${name} is deleted.`;
+  };
+  return html`
+    <${Action} danger label="Delete" question="Delete ${name}?" method="DELETE" path="api/queues/${name}" recheck=${recheck} done=${done}>
+      <p>The queue's progress and delayed messages will be lost, and its dead letters can no longer be redriven. Its topics are not deleted.</p>
+      <p>Workers that still run will get an error.</p>
+    <//>`;
+}
+
 function Actions({ queue }) {
   const name = queue.queue;
   const path = `api/queues/${name}`;
@@ -176,10 +192,7 @@ function Actions({ queue }) {
       <p>This skips the remaining wait of all messages that are retrying when you confirm. A moment ago, there were ${number(queue.retrying)}.</p>
     <//>`;
   const whilePaused = html`
-    <${Action} key="delete" danger label="Delete" question="Delete ${name}?" method="DELETE" path=${path} done=${() => void location.assign(link('queues'))}>
-      <p>The queue's progress and delayed messages will be lost, and its dead letters can no longer be redriven. Its topics are not deleted.</p>
-      <p>Workers that still run will get an error.</p>
-    <//>
+    <${DeleteQueue} key="delete" name=${name} />
     <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Workers will receive messages again.</p><//>`;
   const pause = html`
     <${Action} key="pause" label="Pause" question="Pause ${name}?" path="${path}/pause">

@@ -1,7 +1,7 @@
 // Resets the offsets of a group: past the record at which it is stuck, or to an offset or a time.
 
 import { Alerts, useAlerts } from './alerts.js';
-import { link, useData, withQuery } from './data.js';
+import { get, link, useData, withQuery } from './data.js';
 import { Action, Dialog, DialogButton, FormError } from './dialog.js';
 import { Card, count, Facts, Notice, number, Page, Table, to, useFields, words } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
@@ -51,28 +51,47 @@ function checkComplete({ complete, error, partitions }) {
   throw new Error([...lists, error].filter(Boolean).join(' '));
 }
 
-/** Shows what a reset would do, and reports these resets. Its `key` must change with its `path`. */
+const PlannedResets = ({ resets }) => html`
+  <div class="card preview">
+    <${Table} rows=${resets} columns=${[
+      ['Partition', it => it.partition],
+      ['From', it => number(it.from), 'n wide'],
+      ['To', it => number(it.to), 'n'],
+      ['Skipped', it => number(it.skipped || null), 'n'],
+      ['Repeated', it => number(it.repeated || null), 'n'],
+    ]} />
+  </div>
+  <p>
+    <strong>${words(effect(resets))} if the group stays at its committed offsets.</strong>
+    ${' '}If it reads on, no more are skipped, but all that it has read from the new offsets on is repeated, committed or not.
+  </p>
+  <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
+
+/** Shows what a reset would do, and reports these resets. They change only with `path`, or when the user asks. */
 function Preview({ path, report }) {
-  const { data, error } = useData(path);
-  const resets = error ? null : data?.partitions;
+  const [{ resets, error }, setState] = useState({});
+  const [refreshes, setRefreshes] = useState(0);
   useLayoutEffect(() => {
-    report(resets);
-    return () => report(null);
-  }, [resets]);
-  if (error) return html`<${FormError} error=${error} />`;
-  if (!resets) return html`<p class="faint">Loading the preview…</p>`;
+    let isOver = false;
+    const show = state => {
+      if (isOver) return;
+      setState(state);
+      report(state.resets);
+    };
+    show({});
+    get(path).then(
+      ({ partitions }) => show({ resets: partitions }),
+      error => show({ error }),
+    );
+    return () => {
+      isOver = true;
+      report(null);
+    };
+  }, [path, refreshes]);
+  if (!resets && !error) return html`<p class="faint">Loading the preview…</p>`;
   return html`
-    <div class="card preview">
-      <${Table} rows=${resets} columns=${[
-        ['Partition', it => it.partition],
-        ['From', it => number(it.from), 'n'],
-        ['To', it => number(it.to), 'n'],
-        ['Skipped, at most', it => number(it.skipped || null), 'n'],
-        ['Repeated, at most', it => number(it.repeated || null), 'n'],
-      ]} />
-    </div>
-    <p><strong>${words(effect(resets))}.</strong> These counts are based on the committed offsets. Uncommitted records at or after the new offset will also be delivered again.</p>
-    <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
+    ${error ? html`<${FormError} error=${error} />` : html`<${PlannedResets} resets=${resets} />`}
+    <p><button type="button" class="link" onClick=${() => setRefreshes(refreshes + 1)}>Refresh the preview</button></p>`;
 }
 
 export const ResetOffsets = props => html`<${DialogButton} label="Reset offsets"><${ResetForm} ...${props} /><//>`;

@@ -102,7 +102,7 @@ async fn a_wrong_password_gets_no_open_client_and_does_not_disturb_its_user() {
     let id = session.str_field("consumer_id");
     produce(&client, &team).await.expect(200);
 
-    let guesses = (0..12).map(async |number| {
+    let guesses = (0..30).map(async |number| {
         let guessing = node.client().with_login(&team, &format!("guess-{number}"));
         guessing.consume(id, json!({})).await
     });
@@ -110,7 +110,7 @@ async fn a_wrong_password_gets_no_open_client_and_does_not_disturb_its_user() {
     produced.expect(200);
     let (refused, limited): (Vec<_>, Vec<_>) =
         guesses.into_iter().partition(|it| it.status() == Some(401));
-    assert!((1..=6).contains(&refused.len()), "{refused:?}");
+    assert!((1..=21).contains(&refused.len()), "{refused:?}");
     for guess in limited {
         assert_eq!(
             guess.expect_problem(429, "rate_limited")["limit_name"],

@@ -87,6 +87,8 @@ REFUSED_FIELDS = {
     "topic_pattern": "it must be a regular expression, and excludes topics",
     "validationToken": "it excludes a body, and markup",
     "version": "an id has no version",
+    "subject": "it must not look like an id",
+    "references": "their subjects must be segments of a path",
     "filter": "its limits count all its parameters together",
     "request": "the other errors are not listed, because there are too many",
 }
@@ -298,6 +300,8 @@ def excuse(failure, case, response):
             return f"{code}: split=array needs an array"
         if fields and fields <= SELECTOR_FIELDS and case.path.endswith(SELECTOR_PATHS):
             return f"{code}: it takes a whole position that the queue has, or else a filter"
+        if fields and fields <= {"partition", "offset"} and case.path.endswith("/records"):
+            return f"{code}: an offset needs its partition, and excludes from"
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None

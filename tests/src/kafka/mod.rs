@@ -38,11 +38,11 @@ mod fake;
 mod groups;
 mod held_request;
 mod jars;
+mod java;
 #[expect(
     clippy::module_inception,
     reason = "each file has the name of its main type, here Kafka"
 )]
-mod java;
 mod kafka;
 mod leaders;
 mod network_fault;

@@ -79,7 +79,8 @@ pub struct SchemaChoice {
 pub struct Serializer {
     part: Part,
     kind: SerializerKind,
-    required: Option<RequiredSubject>,
+    /// Boxed, because the future of every write holds several serializers.
+    required: Option<Box<RequiredSubject>>,
 }
 
 enum SerializerKind {
@@ -202,7 +203,7 @@ impl Serializer {
         Ok(Self {
             part,
             kind,
-            required,
+            required: required.map(Box::new),
         })
     }
 
@@ -254,7 +255,7 @@ impl Serializer {
     /// Returns the subject that the topic requires. Bytes that this serializer has not encoded
     /// [with a schema](Self::has_schema) must then pass [its checker](RequiredSubject::checker).
     pub fn required_subject(&self) -> Option<&RequiredSubject> {
-        self.required.as_ref()
+        self.required.as_deref()
     }
 
     /// Returns whether texts that are not base64 are encoded with a schema, or refused.

@@ -236,7 +236,8 @@ impl KafkaAccounts {
         }
         let account = match self.find(identity) {
             Some(account) => account,
-            None => self.open_account(identity).await?,
+            // Boxed, because the future would enlarge that of every request.
+            None => Box::pin(self.open_account(identity)).await?,
         };
         self.renew_clients_of(&account).await?;
         Ok(account)

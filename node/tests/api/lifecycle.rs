@@ -78,7 +78,7 @@ async fn a_node_runs_named_tasks_and_must_exit_when_one_fails() {
     names.sort_unstable();
     assert_eq!(
         names.join(" "),
-        "admin_port broker_watch capacity client_port cluster_clock count_peers kafka_credentials kafka_health lost_responses monitor push \
+        "admin_port broker_watch capacity client_port cluster_clock count_peers dead_letters kafka_credentials kafka_health lost_responses monitor push \
          queues reconcile select_topics session_certificates transaction_recovery usage watchdog"
     );
     state.tasks.spawn("faulty", async {});

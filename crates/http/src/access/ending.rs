@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access::{AccessControl, STREAM_CHECK_INTERVAL};
-use sluice_access_rules::{Grant, RequiredRights, Rules};
+use sluice_access_rules::{Grant, LoginDigest, RequiredRights, Rules};
 use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 
@@ -45,6 +45,24 @@ impl StreamAccess {
             Duration::from_millis(end.as_millis().abs_diff(now.as_millis()))
         }))
     }
+}
+
+/// A stream's reader can notice before the stream that Kafka refuses its login. The client must learn that
+/// its credential is at fault, and not the node.
+pub(crate) async fn prefer_refusal_of_login(
+    state: Arc<AppState>,
+    login: Option<LoginDigest>,
+    problem: Problem,
+) -> Problem {
+    let login = login.filter(|_| problem.code == Code::KafkaUserUnavailable);
+    let Some((logins, login)) = state.access.logins.as_ref().zip(login) else {
+        return problem;
+    };
+    logins
+        .confirm(login)
+        .await
+        .err()
+        .map_or(problem, Problem::from)
 }
 
 impl RequestContext {

@@ -17,4 +17,5 @@ pub(crate) mod guarded;
 mod signature;
 
 pub(crate) use credential::{HttpCredentials, challenge};
+pub(crate) use ending::prefer_refusal_of_login;
 pub(crate) use signature::{explain_signatures, identify_signer};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use actix_http::Request;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
 use sluice_runtime::{Budget, Capacity, Count, Reservation};
@@ -32,6 +32,7 @@ pub use events::{Events, Framing};
 use list::StreamList;
 use sluice_api_types::admin::ListedStream;
 
+use crate::access::prefer_refusal_of_login;
 use crate::reply::Reply;
 use crate::reply::http_status;
 use crate::request::context::RequestContext;
@@ -251,6 +252,12 @@ where
     if is_head {
         return Ok(reply);
     }
+    let login = caller.grant().and_then(|it| it.validity.login);
+    let node = Arc::clone(&state);
+    let source = source.or_else(move |problem| {
+        // Boxed, because the future would enlarge every stream.
+        Box::pin(prefer_refusal_of_login(Arc::clone(&node), login, problem).map(Err))
+    });
     let stream = OpenStream::new(state, caller, permit, operation, listed);
     let source = source.boxed_local();
     let end = end.boxed_local();

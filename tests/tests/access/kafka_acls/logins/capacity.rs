@@ -74,9 +74,7 @@ async fn a_node_of_4_gib_serves_500_active_users_without_a_refusal() {
                 produce(&login(&client, user), &topic).await.expect(200);
             }
         };
-        stream::iter(&users)
-            .for_each_concurrent(16, |user| write(user))
-            .await;
+        stream::iter(&users).for_each_concurrent(16, write).await;
         let cpu = CpuTime::of(node.pid()).seconds() - cpu_before;
         eprintln!(
             "round {round}: {:?}, {cpu:.1} s of CPU time",

@@ -71,7 +71,8 @@ impl Worker {
                 cursor = polled["cursor"].clone();
                 for record in polled.records() {
                     offsets.push(record["offset"].as_i64().unwrap());
-                    has_value |= record["value"] == value || record["value"] == value.to_string();
+                    let as_text = value.to_string();
+                    has_value |= record["value"] == value || record["value"] == as_text;
                 }
             }
             self.rounds.fetch_add(1, Ordering::Relaxed);

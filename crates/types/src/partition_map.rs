@@ -97,23 +97,46 @@ impl<T> PartitionMap<T> {
     /// partitions.
     pub fn append(&mut self, other: Self) {
         for (topic, partitions) in other.topics {
-            self.topics.entry(topic).or_default().extend(partitions);
+            match self.topics.get_mut(&topic) {
+                Some(own) => own.extend(partitions),
+                None => drop(self.topics.insert(topic, partitions)),
+            }
         }
     }
 
     pub fn partitions(&self) -> Partitions {
-        self.iter()
-            .map(|(topic_partition, _)| topic_partition)
-            .collect()
+        let topics = self.topics.iter();
+        let topics =
+            topics.map(|(topic, values)| (topic.clone(), values.keys().copied().collect()));
+        Partitions {
+            topics: topics.collect(),
+        }
+    }
+
+    /// Removes the entries of a topic, and returns them.
+    pub fn take_topic(&mut self, topic: &TopicName) -> Self {
+        Self {
+            topics: self.topics.remove_entry(topic).into_iter().collect(),
+        }
+    }
+
+    /// Splits the map into maps of at most `size` partitions, in order.
+    pub fn chunks(&self, size: usize) -> impl Iterator<Item = Self>
+    where
+        T: Clone,
+    {
+        let mut entries = self.iter().map(|(at, value)| (at, value.clone()));
+        let chunks = std::iter::repeat_with(move || Self::from_iter(entries.by_ref().take(size)));
+        chunks.take_while(|chunk| !chunk.is_empty())
     }
 
     /// Returns a map of the same partitions, with the values that `convert` returns.
     pub fn map<U>(&self, convert: impl Fn(&TopicPartition, &T) -> U) -> PartitionMap<U> {
-        let mut converted = PartitionMap::new();
-        for (topic_partition, value) in self.iter() {
-            converted.insert(&topic_partition, convert(&topic_partition, value));
-        }
-        converted
+        let converted = self.iter().map(|(topic_partition, value)| {
+            let value = convert(&topic_partition, value);
+            (topic_partition, value)
+        });
+        converted.collect()
     }
 
     /// Returns the entries, grouped by topic.
@@ -138,11 +161,27 @@ impl<T> PartitionMap<T> {
     }
 }
 
+/// Builds the collection of each topic at once. For sorted items, that is several times faster than
+/// to insert them one by one.
+fn collect_by_topic<T, C: FromIterator<T>>(
+    items: impl Iterator<Item = (TopicName, T)>,
+) -> BTreeMap<TopicName, C> {
+    let mut topics = BTreeMap::<TopicName, Vec<T>>::new();
+    for (topic, item) in items {
+        topics.entry(topic).or_default().push(item);
+    }
+    let topics = topics.into_iter();
+    topics
+        .map(|(topic, items)| (topic, C::from_iter(items)))
+        .collect()
+}
+
 impl<T> FromIterator<(TopicPartition, T)> for PartitionMap<T> {
     fn from_iter<I: IntoIterator<Item = (TopicPartition, T)>>(entries: I) -> Self {
-        let mut map = Self::default();
-        map.extend(entries);
-        map
+        let entries = entries.into_iter();
+        Self {
+            topics: collect_by_topic(entries.map(|(at, value)| (at.topic, (at.partition, value)))),
+        }
     }
 }
 
@@ -239,9 +278,10 @@ impl Partitions {
 
 impl FromIterator<TopicPartition> for Partitions {
     fn from_iter<I: IntoIterator<Item = TopicPartition>>(partitions: I) -> Self {
-        let mut set = Self::default();
-        set.extend(partitions);
-        set
+        let partitions = partitions.into_iter();
+        Self {
+            topics: collect_by_topic(partitions.map(|at| (at.topic, at.partition))),
+        }
     }
 }
 
@@ -288,6 +328,21 @@ mod tests {
         map.append(PartitionMap::from_iter([(at("a", 1), 3), (at("b", 0), 4)]));
         let all = [(at("a", 0), 1), (at("a", 1), 3), (at("b", 0), 4)];
         assert_eq!(map, PartitionMap::from_iter(all));
+    }
+
+    #[test]
+    fn the_last_value_of_a_partition_is_collected() {
+        let map = PartitionMap::from_iter([(at("a", 0), 1), (at("b", 0), 2), (at("a", 0), 3)]);
+        assert_eq!(map.get(&at("a", 0)), Some(&3));
+    }
+
+    #[test]
+    fn chunks_have_each_entry_once() {
+        let all = [(at("a", 0), 1), (at("b", 0), 2), (at("b", 1), 3)];
+        let chunks = Vec::from_iter(PartitionMap::from_iter(all.clone()).chunks(2));
+        let expected = [&all[..2], &all[2..]].map(|it| PartitionMap::from_iter(it.to_vec()));
+        assert_eq!(chunks, expected);
+        assert_eq!(Offsets::new().chunks(2).count(), 0);
     }
 
     #[test]

@@ -18,10 +18,10 @@ const FETCH: i16 = 1;
 /// The first version in which Kafka returns batches with zstd (KIP-110).
 const FETCH_VERSION: i16 = 10;
 
-/// The most bytes that a response has of one partition. A larger batch comes only if its partition
-/// is the first one with records (KIP-74).
-const PARTITION_BYTES: i32 = 16 << 10;
-const MAX_PARTITIONS_PER_FETCH: usize = 64;
+/// How many bytes of a partition are requested at first. Kafka leaves out a larger batch, unless its
+/// partition is the first one with records (KIP-74). The next fetch then asks for twice as many.
+const FIRST_PARTITION_BYTES: usize = 16 << 10;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// A call sends no more fetches after so many bytes, which count toward the user's quota.
 const MAX_BYTES_PER_CALL: usize = 8 << 20;
 
@@ -44,29 +44,48 @@ pub struct NextRecord {
 /// The result for each position that was looked up; `None` if its partition cannot be read.
 pub type NextRecords = HashMap<LogPosition, Option<NextRecord>>;
 
+/// A position without a result, and how many bytes of its partition the next fetch requests.
+struct Lookup {
+    position: LogPosition,
+    max_bytes: usize,
+}
+
 impl Admin<'_> {
     /// Looks these positions up in their order, until 8 MiB are read or the deadline has passed. The
     /// remaining ones are left out. The identity needs the ACL `Read` on the topics.
     ///
     /// # Errors
     /// If Kafka does not describe the topics.
-    pub async fn next_records(&self, mut pending: Vec<LogPosition>) -> Result<NextRecords, Error> {
+    pub async fn next_records(&self, positions: Vec<LogPosition>) -> Result<NextRecords, Error> {
         self.run(move |cluster, deadline| {
             let cluster = cluster.uncommitted()?;
-            let leaders = find_leaders(&cluster, &pending, deadline)?;
+            let leaders = find_leaders(&cluster, &positions, deadline)?;
+            let lookups = positions.into_iter().map(|position| Lookup {
+                position,
+                max_bytes: FIRST_PARTITION_BYTES,
+            });
+            let mut pending = Vec::from_iter(lookups);
             let mut results = NextRecords::new();
             let mut bytes = 0;
-            while let Some(first) = pending.first().cloned()
+            while let Some(first) = pending.first().map(|it| it.position.clone())
                 && bytes < MAX_BYTES_PER_CALL
                 && !deadline.remaining().is_zero()
             {
                 if let Some(leader) = leaders.get(&first.partition) {
-                    let asked = select_for_fetch(&pending, |at| leaders.get(at) == Some(leader));
-                    bytes += fetch(&cluster, *leader, &asked, deadline, &mut results);
+                    let is_on_broker = |at: &TopicPartition| leaders.get(at) == Some(leader);
+                    let asked = select_for_fetch(&mut pending, is_on_broker);
+                    let read = fetch(&cluster, *leader, &asked, deadline, &mut results);
+                    bytes += read;
+                    for lookup in asked {
+                        // In a full response, even a small batch may be missing.
+                        if read + lookup.max_bytes <= MAX_RESPONSE_BYTES {
+                            lookup.max_bytes = MAX_RESPONSE_BYTES.min(2 * lookup.max_bytes);
+                        }
+                    }
                 }
                 // Whatever Kafka has responded, each turn settles one position.
                 results.entry(first).or_default();
-                pending.retain(|position| !results.contains_key(position));
+                pending.retain(|lookup| !results.contains_key(&lookup.position));
             }
             Ok(results)
         })
@@ -93,15 +112,17 @@ fn find_leaders(
     Ok(leaders)
 }
 
-/// Selects the first positions of one broker. A fetch can name each partition only once.
+/// Selects the positions of one broker. A fetch can name each partition only once.
 fn select_for_fetch(
-    pending: &[LogPosition],
+    pending: &mut [Lookup],
     is_on_broker: impl Fn(&TopicPartition) -> bool,
-) -> Vec<LogPosition> {
+) -> Vec<&mut Lookup> {
     let mut partitions = BTreeSet::new();
-    let of_broker = pending.iter().filter(|it| is_on_broker(&it.partition));
-    let distinct = of_broker.filter(|it| partitions.insert(&it.partition));
-    distinct.take(MAX_PARTITIONS_PER_FETCH).cloned().collect()
+    let of_broker = pending
+        .iter_mut()
+        .filter(|it| is_on_broker(&it.position.partition));
+    let distinct = of_broker.filter(|it| partitions.insert(it.position.partition.clone()));
+    distinct.collect()
 }
 
 /// *Blocks.* Adds the results of one fetch, and returns how many bytes of records it has read.
@@ -109,7 +130,7 @@ fn select_for_fetch(
 fn fetch(
     cluster: &KafkaCluster,
     leader: i32,
-    asked: &[LogPosition],
+    asked: &[&mut Lookup],
     deadline: Deadline,
     results: &mut NextRecords,
 ) -> usize {
@@ -117,12 +138,12 @@ fn fetch(
     let read = response.and_then(|mut response| read_response(&mut response, asked, results));
     read.unwrap_or_else(|error| {
         tracing::debug!(%error, leader, "cannot fetch the timestamps of records");
-        results.extend(asked.iter().map(|position| (position.clone(), None)));
+        results.extend(asked.iter().map(|it| (it.position.clone(), None)));
         0
     })
 }
 
-fn fetch_request(positions: &[LogPosition]) -> Request {
+fn fetch_request(asked: &[&mut Lookup]) -> Request {
     const NO_REPLICA: i32 = -1;
     const NO_WAIT_MS: i32 = 0;
     const NO_MIN_BYTES: i32 = 0;
@@ -131,18 +152,18 @@ fn fetch_request(positions: &[LogPosition]) -> Request {
     const NO_SESSION_EPOCH: i32 = -1;
     const ANY_LEADER_EPOCH: i32 = -1;
     const UNKNOWN_LOG_START: i64 = -1;
-    let max_bytes = PARTITION_BYTES * MAX_PARTITIONS_PER_FETCH as i32;
     let mut request = Request::new(FETCH, FETCH_VERSION)
         .int32(NO_REPLICA)
         .int32(NO_WAIT_MS)
         .int32(NO_MIN_BYTES)
-        .int32(max_bytes)
+        .int32(MAX_RESPONSE_BYTES as i32)
         .int8(READ_UNCOMMITTED)
         .int32(NO_SESSION_ID)
         .int32(NO_SESSION_EPOCH)
-        .count(positions.len());
+        .count(asked.len());
     // A topic may be repeated. This keeps the order, which decides who gets a large batch.
-    for LogPosition { partition, offset } in positions {
+    for lookup in asked {
+        let LogPosition { partition, offset } = &lookup.position;
         request = request
             .text(partition.topic.as_str())
             .count(1)
@@ -150,7 +171,7 @@ fn fetch_request(positions: &[LogPosition]) -> Request {
             .int32(ANY_LEADER_EPOCH)
             .int64(offset.get())
             .int64(UNKNOWN_LOG_START)
-            .int32(PARTITION_BYTES);
+            .int32(lookup.max_bytes as i32);
     }
     let forgotten_topics = 0;
     request.count(forgotten_topics)
@@ -158,10 +179,11 @@ fn fetch_request(positions: &[LogPosition]) -> Request {
 
 fn read_response(
     response: &mut Response,
-    asked: &[LogPosition],
+    asked: &[&mut Lookup],
     results: &mut NextRecords,
 ) -> Result<usize, Code> {
-    let offsets = Offsets::from_iter(asked.iter().map(|it| (it.partition.clone(), it.offset)));
+    let positions = asked.iter().map(|it| &it.position);
+    let offsets = Offsets::from_iter(positions.map(|it| (it.partition.clone(), it.offset)));
     let _throttle_time = response.int32()?;
     response.error()?.map_or(Ok(()), Err)?;
     let _session_id = response.int32()?;
@@ -175,7 +197,7 @@ fn read_response(
         for _partition in 0..response.count()? {
             let number = response.int32()?;
             let error = response.error()?;
-            let _high_watermark = response.int64()?;
+            let high_watermark = response.int64()?;
             let _last_stable_offset = response.int64()?;
             let _log_start_offset = response.int64()?;
             for _aborted_transaction in 0..response.count()? {
@@ -189,7 +211,7 @@ fn read_response(
                 partition: Partition::new(number).map_err(|_| Code::BadMessage)?,
             };
             let offset = *offsets.get(&partition).ok_or(Code::BadMessage)?;
-            if error.is_some() || !batches.is_empty() {
+            if error.is_some() || !batches.is_empty() || offset.get() >= high_watermark {
                 let next = find_next_record(&batches, offset);
                 results.insert(LogPosition { partition, offset }, next);
             }

@@ -16,6 +16,7 @@ mod openapi;
 mod other_kafkas;
 mod probes;
 mod readme;
+mod record_ages;
 mod repair;
 mod teams_guide;
 mod topic_churn;

@@ -202,7 +202,13 @@ impl Group {
         }
     }
 
-    async fn publish(&mut self, queue: &Inner, mut offsets: Offsets) -> Result<(), Error> {
+    /// Only a renewal commits the offsets that Kafka has already.
+    async fn publish(
+        &mut self,
+        queue: &Inner,
+        mut offsets: Offsets,
+        is_renewal: bool,
+    ) -> Result<(), Error> {
         self.read(queue, offsets.partitions()).await?;
         queue.lock().foreign.ahead = offsets
             .iter()
@@ -212,6 +218,9 @@ impl Group {
             return Ok(());
         }
         offsets.retain(|at, own| self.foreign_commit_after(at, *own).is_none());
+        if !is_renewal {
+            offsets.retain(|at, own| self.known.get(at) != Some(&GroupCommit::OfQueue(*own)));
+        }
         if offsets.is_empty() {
             return queue.read_group_members().await;
         }
@@ -248,19 +257,22 @@ impl Inner {
     /// Shows the queue's progress to Kafka's lag tools. Never ends.
     pub(crate) async fn publish_progress(&self) -> Result<(), Error> {
         let mut published = Offsets::new();
-        let mut published_at = Instant::now();
+        let mut renewed_at: Option<Instant> = None;
         loop {
             sleep(PUBLISH_INTERVAL).await;
             let mut group = self.group.lock().await;
             let offsets = self.lock().engine.report().progress();
-            let is_due = offsets != published || published_at.elapsed() >= REPUBLISH_INTERVAL;
+            let is_renewal = renewed_at.is_none_or(|at| at.elapsed() >= REPUBLISH_INTERVAL);
+            let is_due = offsets != published || is_renewal;
             if offsets.is_empty() || !is_due {
                 continue;
             }
-            match group.publish(self, offsets.clone()).await {
+            match group.publish(self, offsets.clone(), is_renewal).await {
                 Ok(()) => {
                     published = offsets;
-                    published_at = Instant::now();
+                    if is_renewal {
+                        renewed_at = Some(Instant::now());
+                    }
                 }
                 Err(error) => tracing::debug!(%error, "cannot publish the progress of a queue"),
             }

@@ -1,5 +1,7 @@
 //! Reads the CPU time, the threads and the memory of a process, such as a node, from `/proc`.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
 use std::ops::Sub;
@@ -74,6 +76,36 @@ impl Sub for CpuTime {
             user: self.user - earlier.user,
             system: self.system - earlier.system,
         }
+    }
+}
+
+/// The CPU time of each thread of a process, in nanoseconds. It can measure a single request, for which
+/// [`CpuTime`] is too coarse, but it misses threads that have ended.
+#[derive(Debug)]
+pub struct ThreadTimes(HashMap<OsString, u64>);
+
+impl ThreadTimes {
+    /// Reads the times of a process, such as a node.
+    ///
+    /// # Panics
+    /// If the process does not exist.
+    pub fn of(pid: u32) -> Self {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("a measured process runs");
+        let times = threads.flatten().filter_map(|thread| {
+            let figures = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            let nanos = figures.split_whitespace().next()?.parse::<u64>().ok()?;
+            Some((thread.file_name(), nanos))
+        });
+        Self(times.collect())
+    }
+
+    /// Returns what these threads have used since an earlier reading.
+    pub fn since(&self, earlier: &Self) -> Duration {
+        let used = self.0.iter().map(|(thread, nanos)| {
+            let before = earlier.0.get(thread).copied().unwrap_or(0);
+            nanos.saturating_sub(before)
+        });
+        Duration::from_nanos(used.sum())
     }
 }
 

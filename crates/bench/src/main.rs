@@ -24,6 +24,7 @@ mod forward;
 mod idle;
 mod latency;
 mod load;
+mod partitions;
 mod produce;
 mod queue;
 mod replicated;
@@ -57,6 +58,7 @@ enum Benchmark {
     Drain(drain::Options),
     Latency(latency::Options),
     Idle(idle::Options),
+    Partitions(partitions::Options),
     Produce(produce::Options),
     Failover(failover::Options),
     Forward(forward::Options),
@@ -86,6 +88,7 @@ async fn main() -> Result<(), Error> {
         Benchmark::Drain(options) => drain::run(kafka, options).await,
         Benchmark::Latency(options) => latency::run(kafka, options).await,
         Benchmark::Idle(options) => idle::run(kafka, options).await,
+        Benchmark::Partitions(options) => partitions::run(kafka, options).await,
         Benchmark::Produce(options) => produce::run(kafka, options).await,
         Benchmark::Failover(options) => failover::run(kafka, options).await,
         Benchmark::Forward(options) => forward::run(kafka, options).await,

@@ -439,7 +439,7 @@ impl Worker {
         if let Some(out_of_range) = partition.out_of_range() {
             return Some(Err(out_of_range.error(topic_partition)));
         }
-        state.positions().get(topic_partition).copied().map(Ok)
+        state.position(topic_partition).map(Ok)
     }
 }
 

@@ -22,7 +22,7 @@ use sluice_types::{
     TopicName, TopicPartition,
 };
 
-use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, offset_list, partition_list};
+use crate::client::{KafkaCluster, LogBounds, ask_in_chunks, code_to_error, ffi, offset_list};
 use crate::{Error, Kafka, SeekTarget};
 
 pub use acls::{Acl, AclFilter, AclOperation, AclPattern, AclPermission, AclResource};
@@ -445,21 +445,18 @@ impl Admin<'_> {
         group: GroupId,
         partitions: Option<Partitions>,
     ) -> Result<PartitionMap<(Option<Offset>, String)>, Error> {
-        match &partitions {
-            None => self.require_real_broker("list the offsets of a group")?,
-            Some(partitions) if partitions.is_empty() => return Ok(PartitionMap::new()),
-            Some(_) => {}
+        let Some(partitions) = partitions else {
+            self.require_real_broker("list the offsets of a group")?;
+            return self.all_commits(&group).await;
+        };
+        if partitions.is_empty() {
+            return Ok(PartitionMap::new());
         }
         self.run(move |cluster, deadline| {
-            let list = partitions.map(|all| partition_list(&all));
-            let listed = match ffi::group_offsets(
-                cluster.native(),
-                group.as_str(),
-                list.as_ref(),
-                false,
-                None,
-                deadline.remaining(),
-            ) {
+            let listed = ask_in_chunks(&partitions, deadline.remaining(), |list, wait| {
+                ffi::group_offsets(cluster.native(), group.as_str(), &list, false, None, wait)
+            });
+            let listed = match listed {
                 Err(Code::GroupIdNotFound) => Vec::new(),
                 listed => listed.map_err(code_to_error)?,
             };

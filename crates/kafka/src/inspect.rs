@@ -2,9 +2,13 @@
 //! and open transactions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{GroupId, Offset, Partitions, TopicId, TopicName, TopicPartition};
+use sluice_types::{
+    GroupId, Offset, Partition, PartitionMap, Partitions, TopicId, TopicName, TopicPartition,
+};
+use tokio::time::sleep;
 
 use crate::Error;
 use crate::admin::{AclOperation, Admin, BrokerRoles, MetadataScope};
@@ -13,6 +17,7 @@ use crate::client::ffi::{Request, Response};
 
 const METADATA: i16 = 3;
 const OFFSET_COMMIT: i16 = 8;
+const OFFSET_FETCH: i16 = 9;
 const FIND_COORDINATOR: i16 = 10;
 const HEARTBEAT: i16 = 12;
 const LIST_GROUPS: i16 = 16;
@@ -27,6 +32,8 @@ const NO_GENERATION: i32 = -1;
 const NO_MEMBER: &str = "";
 const NO_OFFSET: i64 = -1;
 const MAX_ID_LENGTH: usize = 200;
+/// How long to wait for a coordinator that moves, or loads its groups.
+const COORDINATOR_DELAY: Duration = Duration::from_millis(100);
 
 /// What a user may do with a topic, which need not exist.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,6 +52,30 @@ impl TopicAcls {
     /// Returns whether Kafka has neither denied access to the topic nor listed the operations.
     pub fn are_unknown(self) -> bool {
         self.operations == i32::MIN
+    }
+}
+
+/// The offset of each partition, unless it was cleared, and its metadata.
+type Commits = PartitionMap<(Option<Offset>, String)>;
+
+fn read_commits(response: &mut Response) -> Result<Commits, Code> {
+    let mut commits = Vec::new();
+    for _topic in 0..response.count()? {
+        let topic: TopicName = response.text()?.parse().map_err(|_| Code::BadMessage)?;
+        for _partition in 0..response.count()? {
+            let at = TopicPartition {
+                topic: topic.clone(),
+                partition: Partition::new(response.int32()?).map_err(|_| Code::BadMessage)?,
+            };
+            let offset = Offset::new(response.int64()?).ok();
+            let metadata = response.text()?;
+            let _error = response.error()?;
+            commits.push((at, (offset, metadata)));
+        }
+    }
+    match response.error()? {
+        None | Some(Code::GroupIdNotFound) => Ok(Commits::from_iter(commits)),
+        Some(code) => Err(code),
     }
 }
 
@@ -175,6 +206,28 @@ impl Admin<'_> {
             it.int32()
         })
         .await
+    }
+
+    /// Returns all offsets of a group, with their metadata. librdkafka's function for this takes
+    /// quadratic time, and a request for all partitions cannot be split.
+    pub(crate) async fn all_commits(&self, group: &GroupId) -> Result<Commits, Error> {
+        loop {
+            let attempt = async {
+                let coordinator = self.coordinator_of(group).await?;
+                let request = Request::new(OFFSET_FETCH, 2).text(group.as_str());
+                self.call(Some(coordinator), request.null_array(), read_commits)
+                    .await
+            };
+            match attempt.await {
+                Err(Error::KafkaUnavailable(_))
+                    if self.deadline.remaining() > COORDINATOR_DELAY
+                        && self.kafka.check_circuit_breaker().is_ok() =>
+                {
+                    sleep(COORDINATOR_DELAY).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Returns the protocol type of a group, such as `consumer`, `streams`, `share` or `connect`. It is

@@ -122,7 +122,11 @@ pub(in crate::session) fn start(
         Commit::Offsets(_) | Commit::Held(_) | Commit::Incremented(_)
     );
     let log_ends = is_plain.then(|| log_ends(setup, member, &offsets, deadline));
-    let committing = member.commit(offsets, deadline.instant());
+    // Offsets that the client has named are always sent.
+    let committing = match commit.what {
+        Commit::Cursor(_) | Commit::Delivered => member.commit_changes(offsets, deadline.instant()),
+        _ => member.commit(offsets, deadline.instant()),
+    };
     Some(Box::pin(async move {
         let (result, log_ends) = join(committing, OptionFuture::from(log_ends)).await;
         Outcome::Committed(Attempt {
@@ -239,18 +243,20 @@ fn log_ends(
 ) -> impl Future<Output = Offsets> + use<> {
     let connection = member.connection().cloned();
     let blocking = setup.env.kafka.blocking.clone();
-    let positions = member.state.positions();
-    let offsets = offsets.clone();
+    let is_ahead = |at: &TopicPartition, offset: &Offset| {
+        member.state.position(at).is_some_and(|it| it < *offset)
+    };
+    let are_ahead = offsets.map(is_ahead);
     async move {
         let mut ends = Offsets::new();
         let Some(connection) = connection else {
             return ends;
         };
         let mut unknown = Partitions::new();
-        for (at, offset) in offsets.iter() {
+        for (at, is_ahead) in are_ahead.iter() {
             if let Some(end) = connection.consumer.cached_end(&at) {
                 ends.insert(&at, end);
-            } else if positions.get(&at).is_some_and(|position| position < offset) {
+            } else if *is_ahead {
                 unknown.insert(at);
             }
         }

@@ -19,7 +19,7 @@ use super::ffi;
 use super::ffi::{NativeRecord, ResponseObserver};
 use super::librdkafka_client::RefusedLogins;
 use super::librdkafka_log::forward_log;
-use super::offset_lookup::partition_list;
+use super::partition_lists::partition_list;
 
 const OFFSET_COMMIT: i16 = 8;
 const OFFSET_FETCH: i16 = 9;

@@ -14,7 +14,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{ClientConfig, Offset as RawOffset, TopicPartitionList};
 use sluice_runtime::Deadline;
 use sluice_types::{
-    Offset, OffsetAndMetadata, Offsets, PartitionMap, Partitions, TopicId, TopicName,
+    Offset, OffsetAndMetadata, Offsets, Partition, PartitionMap, Partitions, TopicId, TopicName,
     TopicPartition,
 };
 use tokio::time::Instant;
@@ -23,7 +23,8 @@ use super::broker_watch::broker_of_round;
 use super::context::{QueueEvent, auto_apply_rebalances, unassign_revoked};
 use super::errors::code_to_error;
 use super::ffi::{self, CommitQueue, RecordQueue, Request};
-use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
+use super::offset_lookup::OffsetLookup;
+use super::partition_lists::{CHUNK_LEN, ask_in_chunks, offset_list, partition_list};
 use super::topic_ids::topic_ids;
 use super::{
     AccountLogin, CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaEvent, LibrdkafkaClient,
@@ -244,12 +245,11 @@ impl KafkaConsumer {
         partitions: &Partitions,
         wait: Duration,
     ) -> Result<PartitionMap<OffsetAndMetadata>, Error> {
-        if partitions.is_empty() {
-            return Ok(PartitionMap::new());
-        }
-        let list = partition_list(partitions);
-        let list = self.consumer().committed_offsets(list, wait)?;
-        to_commits(ffi::read_list(&list)).map_err(code_to_error)
+        let listed = ask_in_chunks(partitions, wait, |list, wait| {
+            let filled = self.consumer().committed_offsets(list, wait);
+            filled.map(|list| ffi::read_list(&list))
+        })?;
+        to_commits(listed).map_err(code_to_error)
     }
 
     /// *Blocking.* Returns offsets like [`committed`](Self::committed), but only if all other
@@ -269,7 +269,6 @@ impl KafkaConsumer {
         let consumer = self.consumer();
         let deadline = Deadline::after(wait);
         let metadata = consumer.fetch_metadata(Some(any.topic.as_str()), wait)?;
-        let list = partition_list(partitions);
         let unconfirmed = |why: String| {
             Error::KafkaUnavailable(format!("the group's coordinator is not confirmed: {why}"))
         };
@@ -282,8 +281,9 @@ impl KafkaConsumer {
         for id in brokers.iter().map(|broker| broker.id()) {
             let may_be_silent = silent < max_silent;
             let wait = deadline.remaining() / if may_be_silent { 2 } else { 1 };
-            let listed =
-                ffi::group_offsets(client, &self.group_id, Some(&list), false, Some(id), wait);
+            let listed = ask_in_chunks(partitions, wait, |list, wait| {
+                ffi::group_offsets(client, &self.group_id, &list, false, Some(id), wait)
+            });
             match listed.and_then(to_commits) {
                 Ok(commits) => responses.push((id, commits)),
                 Err(Code::GroupIdNotFound) => responses.push((id, PartitionMap::new())),
@@ -334,13 +334,14 @@ impl KafkaConsumer {
         OffsetLookup::new(self.consumer())
     }
 
-    /// Returns the positions of those partitions from which the consumer has returned something. A
-    /// position is after everything that `poll` has passed, including what it never
-    /// returns, such as transaction markers.
-    pub fn positions(&self, partitions: &Partitions) -> Offsets {
-        let read = ffi::read_list(&ffi::positions(self.consumer(), partition_list(partitions)));
-        let position = |it: RawTopicPartition| Some((it.at, Offset::new(it.offset).ok()?));
-        read.into_iter().filter_map(position).collect()
+    /// Returns a function that gives the position in a partition of this topic, if the consumer has
+    /// returned something from it. A position is after everything that `poll` has passed, including what
+    /// it never returns, such as transaction markers.
+    pub(crate) fn positions_in(
+        &self,
+        topic: &TopicName,
+    ) -> impl FnMut(Partition) -> Option<Offset> {
+        ffi::positions_in(self.consumer(), topic.as_str())
     }
 
     /// Returns the end of the log, as last seen by a fetch.
@@ -538,17 +539,16 @@ impl KafkaConsumer {
     /// Assigning the partition again is no way out: librdkafka would take that for the response to a
     /// pending rebalance, and the group would go on before the member has committed.
     pub(crate) fn reposition(&self, targets: &Offsets) -> Result<(), Error> {
-        let list = offset_list(targets)?;
-        let sought = self
-            .consumer()
-            .seek_partitions(list, Duration::from_secs(1))?;
-        match ffi::read_list(&sought)
-            .iter()
-            .find_map(|listed| listed.error)
-        {
-            Some(code) => Err(code_to_error(code)),
-            None => Ok(()),
+        for chunk in targets.chunks(CHUNK_LEN) {
+            let list = offset_list(&chunk)?;
+            let sought = self
+                .consumer()
+                .seek_partitions(list, Duration::from_secs(1))?;
+            if let Some(code) = ffi::read_list(&sought).iter().find_map(|it| it.error) {
+                return Err(code_to_error(code));
+            }
         }
+        Ok(())
     }
 }
 

@@ -7,12 +7,14 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use serde::{Deserialize, Serialize};
+use sluice_runtime::Deadline;
 use sluice_types::{
     Offset, Offsets, PartitionMap, Partitions, Timestamp, TopicName, TopicPartition,
 };
 
 use super::errors::{code_to_error, is_read_error};
 use super::ffi;
+use super::partition_lists::{CHUNK_LEN, add_offset};
 use crate::Error;
 
 /// The first offset of a partition's log, and the offset after its last record.
@@ -155,17 +157,22 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         requests: Vec<(TopicPartition, RawOffset)>,
         wait: Duration,
     ) -> Result<PartitionMap<Option<Offset>>, Error> {
-        if requests.is_empty() {
-            return Ok(PartitionMap::new());
+        let deadline = Deadline::after(wait);
+        let mut offsets = PartitionMap::new();
+        for chunk in requests.chunks(CHUNK_LEN) {
+            offsets.append(self.list_chunk(chunk, deadline.remaining())?);
         }
+        Ok(offsets)
+    }
+
+    fn list_chunk(
+        &self,
+        requests: &[(TopicPartition, RawOffset)],
+        wait: Duration,
+    ) -> Result<PartitionMap<Option<Offset>>, Error> {
         let mut list = TopicPartitionList::with_capacity(requests.len());
-        for (topic_partition, target) in &requests {
-            list.add_partition_offset(
-                topic_partition.topic.as_str(),
-                topic_partition.partition.get(),
-                *target,
-            )
-            .map_err(|error| Error::Internal(error.to_string()))?;
+        for (at, target) in requests {
+            add_offset(&mut list, at.topic.as_str(), at.partition.get(), *target)?;
         }
         let found = match self.0.offsets_for_times(list, wait) {
             Ok(found) => ffi::read_list(&found),
@@ -203,19 +210,19 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
     /// Repeats a lookup in two halves, because librdkafka does not say which partition has failed.
     fn find_failing(
         &self,
-        mut requests: Vec<(TopicPartition, RawOffset)>,
+        requests: &[(TopicPartition, RawOffset)],
         code: Code,
         wait: Duration,
     ) -> Result<PartitionMap<Option<Offset>>, Error> {
-        if let [(partition, _)] = &requests[..] {
+        if let [(partition, _)] = requests {
             return Err(Error::PartitionUnavailable {
                 partition: partition.clone(),
                 kafka_error: code.to_string(),
             });
         }
-        let second_half = requests.split_off(requests.len() / 2);
-        let mut offsets = self.list_offsets(requests, wait)?;
-        offsets.append(self.list_offsets(second_half, wait)?);
+        let (first_half, second_half) = requests.split_at(requests.len() / 2);
+        let mut offsets = self.list_chunk(first_half, wait)?;
+        offsets.append(self.list_chunk(second_half, wait)?);
         Ok(offsets)
     }
 }
@@ -237,26 +244,6 @@ pub fn require_all<T>(
             "kafka did not return the offsets of {topic_partition}"
         ))),
     }
-}
-
-/// Makes a librdkafka list of these partitions.
-pub(crate) fn partition_list(partitions: &Partitions) -> TopicPartitionList {
-    let mut list = TopicPartitionList::new();
-    for at in partitions.iter() {
-        list.add_partition(at.topic.as_str(), at.partition.get());
-    }
-    list
-}
-
-/// Makes a librdkafka list of these partitions with their offsets.
-pub(crate) fn offset_list(offsets: &Offsets) -> Result<TopicPartitionList, Error> {
-    let mut list = TopicPartitionList::new();
-    for (at, offset) in offsets.iter() {
-        let offset = RawOffset::Offset(offset.get());
-        list.add_partition_offset(at.topic.as_str(), at.partition.get(), offset)
-            .map_err(|error| Error::Internal(error.to_string()))?;
-    }
-    Ok(list)
 }
 
 /// The offset to which a seek moves a partition.

@@ -14,7 +14,7 @@ use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
 use super::errors::code_to_error;
 use super::ffi::{NativeRecord, RecordQueue, create_observed, request_missing_metadata};
-use super::offset_lookup::offset_list;
+use super::partition_lists::{add_offset, offset_list};
 use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, LoggingContext};
 use crate::{Config, Error};
 
@@ -109,8 +109,12 @@ impl PartitionReader {
     ) -> Result<(), Error> {
         let mut list = TopicPartitionList::new();
         for (partition, offset) in positions {
-            list.add_partition_offset(topic.as_str(), partition, RawOffset::Offset(offset))
-                .map_err(|error| Error::Internal(error.to_string()))?;
+            add_offset(
+                &mut list,
+                topic.as_str(),
+                partition,
+                RawOffset::Offset(offset),
+            )?;
         }
         self.assign_list(&list)
     }

@@ -41,6 +41,8 @@ impl<U> GroupMember<U> {
             return false;
         };
         let consumer = &connection.consumer;
+        // Another member may have had the partitions meanwhile.
+        connection.recent_commits.lock().clear();
         let FoundStarts {
             starts,
             uncommitted_starts,

@@ -27,7 +27,7 @@ use crate::Error;
 const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often auto-commit repeats the unchanged positions of manually assigned partitions. The lowest
 /// `offsets.retention.minutes` is 1.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why a group member commits offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +119,24 @@ impl CommitResult {
                 missing.extend(more.iter());
             }
             (kept, error) => *kept = Some(error),
+        }
+    }
+
+    /// Gives offsets that were not sent, because Kafka has them already, the result of their topic.
+    fn add_unchanged(&mut self, mut unchanged: Offsets) {
+        for topic in Vec::from_iter(unchanged.topics().keys().cloned()) {
+            let mut of_topic = unchanged.take_topic(&topic);
+            if self.committed.topics().contains_key(&topic) {
+                // In this direction, only the few that were sent are inserted.
+                of_topic.append(self.committed.take_topic(&topic));
+                self.committed.append(of_topic);
+            } else if self.retriable.topics().contains_key(&topic) {
+                self.retriable.append(of_topic);
+            } else if let Some(Error::PartitionNotFound(missing)) = &mut self.error
+                && missing.topics().contains_key(&topic)
+            {
+                missing.extend(of_topic.partitions().iter());
+            }
         }
     }
 
@@ -328,6 +346,27 @@ impl<U> GroupMember<U> {
         .boxed()
     }
 
+    /// Commits like [`commit`](Self::commit), but does not send again what Kafka has just confirmed.
+    /// The result covers all offsets.
+    pub fn commit_changes(
+        &self,
+        mut offsets: Offsets,
+        until: Instant,
+    ) -> BoxFuture<'static, CommitResult> {
+        let Some(connection) = &self.connection else {
+            return self.commit(offsets, until);
+        };
+        let seek_seq = self.state.seek_seq();
+        let changed = (connection.recent_commits.lock()).take_changed(&mut offsets, seek_seq);
+        let committing = self.commit(changed, until);
+        async move {
+            let mut result = committing.await;
+            result.add_unchanged(offsets);
+            result
+        }
+        .boxed()
+    }
+
     /// Returns whether a commit has got no response. It could still arrive and undo later commits,
     /// until the member joins with a new Kafka consumer, and so with a new member id.
     pub fn has_lost_commit(&self) -> bool {
@@ -396,7 +435,7 @@ impl<U> GroupMember<U> {
         self.needs_first_auto_commit = false;
         let uncommitted = self.pending_auto_commit();
         let until = Instant::now() + AUTO_COMMIT_TIMEOUT;
-        (!uncommitted.is_empty()).then(|| self.commit(uncommitted, until))
+        (!uncommitted.is_empty()).then(|| self.commit_changes(uncommitted, until))
     }
 }
 
@@ -509,6 +548,28 @@ mod tests {
             retriable: offsets([(1, 7)]),
             ..CommitResult::default()
         }
+    }
+
+    #[test]
+    fn an_offset_that_was_left_out_has_the_result_of_its_topic() {
+        let with_unchanged = |mut result: CommitResult| {
+            result.add_unchanged(offsets([(2, 9)]));
+            result
+        };
+        let both = offsets([(1, 7), (2, 9)]);
+        let repeated = with_unchanged(retriable());
+        assert_eq!(repeated.retriable, both);
+        assert!(repeated.committed.is_empty());
+
+        let deleted = with_unchanged(CommitResult {
+            error: Some(Error::PartitionNotFound(offsets([(1, 7)]).partitions())),
+            ..CommitResult::default()
+        });
+        assert_eq!(
+            deleted.error,
+            Some(Error::PartitionNotFound(both.partitions()))
+        );
+        assert!(deleted.committed.is_empty());
     }
 
     #[test]

@@ -16,9 +16,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
+use super::recent_commits::RecentCommits;
 use super::transaction::KnownCommits;
 use crate::client::{
-    CommitEvent, CurrentCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
+    CHUNK_LEN, CommitEvent, CurrentCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
 };
 use crate::{Error, LostCommits, SeekTarget};
 
@@ -51,6 +52,7 @@ pub struct GroupConnection {
     topic_ids: Mutex<BTreeMap<TopicName, TopicId>>,
     pending_commits: Mutex<PendingCommits>,
     commit_completed: Notify,
+    pub(super) recent_commits: Mutex<RecentCommits>,
     /// Locked while a transaction runs.
     pub(super) known_commits: tokio::sync::Mutex<Option<KnownCommits>>,
 }
@@ -104,6 +106,7 @@ impl GroupConnection {
             topic_ids: Mutex::default(),
             pending_commits: Mutex::default(),
             commit_completed: Notify::new(),
+            recent_commits: Mutex::default(),
             known_commits: tokio::sync::Mutex::default(),
         }
     }
@@ -182,6 +185,7 @@ impl GroupConnection {
         if self.manual.as_ref().is_some_and(|it| !(it.permit)()) {
             return Err(Error::Fenced);
         }
+        self.recent_commits.lock().note_sent(&offsets);
         let (sender, outcome) = oneshot::channel();
         let number = {
             let mut commits = self.pending_commits.lock();
@@ -292,10 +296,29 @@ impl GroupConnection {
     /// librdkafka keeps commits back. It may then send the earlier one last, which would undo this
     /// one.
     ///
+    /// Many partitions are committed in chunks, of which only some may succeed.
+    pub async fn commit_and_wait(
+        &self,
+        offsets: Offsets,
+        seek_seq: SeekSeq,
+        until: Instant,
+    ) -> CommitResult {
+        if offsets.len() <= CHUNK_LEN {
+            return self.commit_chunk(offsets, seek_seq, until).await;
+        }
+        let mut merged = CommitResult::default();
+        for chunk in Vec::from_iter(offsets.chunks(CHUNK_LEN)) {
+            merged.merge(self.commit_chunk(chunk, seek_seq, until).await);
+        }
+        // If the rest fails, the caller must not be told that nothing has changed.
+        merged.maybe_applied |= (1..offsets.len()).contains(&merged.committed.len());
+        merged
+    }
+
     /// If Kafka refuses one topic, librdkafka reports the error for all partitions, also for those
     /// that were committed (`rd_kafka_cgrp_update_committed_offsets`). In this case, each topic is
     /// committed again on its own.
-    pub async fn commit_and_wait(
+    async fn commit_chunk(
         &self,
         offsets: Offsets,
         seek_seq: SeekSeq,
@@ -375,7 +398,14 @@ impl GroupConnection {
             };
         }
         match self.send_commit(offsets, seek_seq) {
-            Ok(sent) => self.await_result(sent, until).await,
+            Ok(sent) => {
+                let result = self.await_result(sent, until).await;
+                let confirmed = result.committed.clone();
+                self.recent_commits
+                    .lock()
+                    .note_confirmed(confirmed, seek_seq);
+                result
+            }
             Err(error) => CommitResult {
                 error: Some(error),
                 ..CommitResult::default()
@@ -391,9 +421,13 @@ impl GroupConnection {
                 ..CommitResult::default()
             };
         };
+        let listed = outcome.partitions.into_iter();
+        let errors = PartitionMap::from_iter(listed.filter_map(|it| Some((it.at, it.error?))));
+        // If the whole commit failed, the partitions have no errors of their own.
+        let of_commit = outcome.error.filter(|code| *code != Code::NoOffset);
         let mut commit_result = CommitResult::default();
         for (topic_partition, offset) in offsets.iter() {
-            let code = partition_error(&outcome, &topic_partition);
+            let code = errors.get(&topic_partition).copied().or(of_commit);
             commit_result.is_topic_error |= matches!(
                 code,
                 Some(Code::TopicAuthorizationFailed | Code::UnknownTopicOrPartition)
@@ -453,16 +487,6 @@ enum CommitError {
     Retriable,
     Fenced,
     Permanent(Error),
-}
-
-fn partition_error(outcome: &CommitEvent, topic_partition: &TopicPartition) -> Option<Code> {
-    let listed = outcome
-        .partitions
-        .iter()
-        .find(|it| it.at == *topic_partition);
-    // If the whole commit failed, the partitions have no errors of their own.
-    let of_commit = outcome.error.filter(|code| *code != Code::NoOffset);
-    listed.and_then(|it| it.error).or(of_commit)
 }
 
 /// Leaves the group, and returns whether that was done by `until`. A Kafka consumer that is closed

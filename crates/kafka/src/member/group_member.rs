@@ -281,7 +281,19 @@ impl<U> GroupMember<U> {
         else {
             return;
         };
-        let ends = connection.consumer.positions(&self.state.partitions());
+        let mut ends = Offsets::new();
+        let all = self.state.partition_states();
+        for of_topic in all.chunk_by(|a, b| a.topic_partition.topic == b.topic_partition.topic) {
+            let topic = &of_topic[0].topic_partition.topic;
+            let mut position_in = connection.consumer.positions_in(topic);
+            for partition in of_topic {
+                if let Some(end) = position_in(partition.topic_partition.partition)
+                    && partition.returned_position() < end
+                {
+                    ends.insert(&partition.topic_partition, end);
+                }
+            }
+        }
         self.fetch_buffer.skip_gaps(ends, &mut self.state);
     }
 

@@ -14,6 +14,7 @@
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
 //!   failures.rs      why Kafka does not serve the member
 //!   cursor.rs        the positions as the text that clients get
+//!   recent_commits.rs  the offsets that need not be sent again
 //!   transaction.rs   commits offsets together with their output
 //!   topic_ids.rs     detects topics that were created again
 //! ```
@@ -32,6 +33,7 @@ mod fetch_buffer;
 mod group_member;
 mod ops;
 mod positions;
+mod recent_commits;
 mod start;
 mod start_finder;
 mod state;

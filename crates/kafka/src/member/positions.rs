@@ -42,8 +42,7 @@ impl<U> GroupMember<U> {
     /// Returns those of `targets` to which the Kafka consumer must still seek, if there are any.
     pub(super) fn begin_reposition(&mut self, mut targets: Offsets) -> Option<Offsets> {
         // The positions may have changed since this op was queued.
-        let positions = self.state.fetch_positions();
-        targets.retain(|topic_partition, offset| positions.get(topic_partition) == Some(offset));
+        targets.retain(|at, offset| self.state.fetch_position(at) == Some(*offset));
         self.is_reposition_running = !targets.is_empty();
         self.is_reposition_running.then_some(targets)
     }

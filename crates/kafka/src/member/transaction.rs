@@ -80,6 +80,7 @@ impl<U> GroupMember<U> {
             if connection.consumer.has_lost_commit() {
                 return Err(Error::Rebalancing);
             }
+            connection.recent_commits.lock().clear();
             let valid_for = (generation, connection.last_commit_number());
             let partitions = input.partitions();
             let is_usable = |known: &KnownCommits| {

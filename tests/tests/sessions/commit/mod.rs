@@ -1,5 +1,6 @@
 //! Tests commits: of given offsets, of delivered records, by cursor, and automatic ones.
 
+mod many_partitions;
 mod transactions;
 
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::message::BorrowedMessage;
 use rdkafka::{TopicPartitionList, bindings as sys};
+use sluice_types::{Offset, Partition};
 
 use super::conversion::{copy_text, error_code};
 use crate::client::oauth::OauthToken;
@@ -161,16 +162,26 @@ pub(crate) fn generation<C: ConsumerContext>(consumer: &BaseConsumer<C>) -> i32 
     }
 }
 
-/// Fills a list with the positions of the consumer, which are after all records and control records
-/// that were taken from its queue. rdkafka's `position` does the same, but also asks the client's
-/// main thread for the assignment.
-pub(crate) fn positions<C: ConsumerContext>(
+/// Returns a function that gives the consumer's position in a partition of this topic. That is after
+/// all records and control records that were taken from its queue. rdkafka's `position` also asks the
+/// client's main thread for the assignment, and allocates for each partition.
+pub(crate) fn positions_in<C: ConsumerContext>(
     consumer: &BaseConsumer<C>,
-    list: TopicPartitionList,
-) -> TopicPartitionList {
-    // SAFETY: client and list live through the call, which writes the list's offsets.
-    unsafe { sys::rd_kafka_position(consumer.client().native_ptr(), list.ptr()) };
-    list
+    topic: &str,
+) -> impl FnMut(Partition) -> Option<Offset> {
+    let mut list = TopicPartitionList::with_capacity(1);
+    list.add_partition(topic, 0);
+    move |partition| {
+        // SAFETY: the list belongs to this function, and has one element. The client lives through the
+        // call, which finds the partition by its name and number, and writes its offset.
+        let offset = unsafe {
+            let element = (*list.ptr()).elems;
+            (*element).partition = partition.get();
+            sys::rd_kafka_position(consumer.client().native_ptr(), list.ptr());
+            (*element).offset
+        };
+        Offset::new(offset).ok()
+    }
 }
 
 /// Returns the bounds of a log as last seen by a fetch, without a request to the broker: the first

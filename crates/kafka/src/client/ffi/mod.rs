@@ -51,7 +51,7 @@ pub(crate) use client::raise_fatal_error;
 pub(super) use client::set_oauth_token;
 pub(crate) use client::{
     cached_watermarks, cluster_id, generation, learned_brokers, max_version, may_be_written,
-    member_id, positions, refresh_if_outdated, set_initial_rebalance_delay,
+    member_id, positions_in, refresh_if_outdated, set_initial_rebalance_delay,
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use configs::{NamedResource, alter_configs, describe_configs};

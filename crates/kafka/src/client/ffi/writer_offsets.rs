@@ -46,12 +46,12 @@ pub(crate) fn send_offsets<C: ClientContext>(
     }
 }
 
-/// Returns the committed offsets of a group, in these partitions or in all. If they must be stable,
+/// Returns the committed offsets of a group in these partitions. If they must be stable,
 /// a partition with an open transaction has an error. Asks this `broker`, or else the coordinator.
 pub(crate) fn group_offsets<C: ClientContext>(
     client: &Client<C>,
     group: &str,
-    partitions: Option<&TopicPartitionList>,
+    partitions: &TopicPartitionList,
     must_be_stable: bool,
     broker: Option<i32>,
     wait: Duration,
@@ -62,10 +62,8 @@ pub(crate) fn group_offsets<C: ClientContext>(
     // once. Setting the options fails only for another operation. A successful event has a result
     // for the one group, with a list or null.
     unsafe {
-        let mut asked = sys::rd_kafka_ListConsumerGroupOffsets_new(
-            group.as_ptr(),
-            partitions.map_or(ptr::null(), |list| list.ptr().cast_const()),
-        );
+        let mut asked =
+            sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
         let send = |options: *mut _, queue| {
             sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, must_be_stable.into());
             if let Some(broker) = broker {

@@ -182,9 +182,17 @@ impl SubscriptionState {
         };
         let readable = self.partition_states.iter().filter(is_readable);
         // Not all may fit into the cursor. Partitions with records come first, and those last that
-        // are at the last known position of the client anyway.
+        // are at the last known position of the client anyway, and have nothing to commit.
         let mut all: Vec<_> = readable.collect();
-        all.sort_by_key(|it| (offset(it) == it.position, offset(it) == it.client_position));
+        let has_to_choose = all.len() > Cursor::MAX_PARTITIONS;
+        all.sort_by_key(|it| {
+            let is_committed = has_to_choose && offset(it) == it.last_commit();
+            (
+                offset(it) == it.position,
+                offset(it) == it.client_position,
+                is_committed,
+            )
+        });
         let positions = all.into_iter().filter_map(position).collect();
         let mut response = ResponseStart {
             is_known: true,

@@ -15,6 +15,7 @@ mod transaction_input;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use partition_state::ResponseRecords;
 use responses::InFlightResponse;
@@ -43,7 +44,8 @@ pub struct SubscriptionState {
     topics: TopicNumbers,
     /// Sorted by topic and partition.
     partition_states: Vec<PartitionState>,
-    last_index: usize,
+    /// Where the last search has found its partition. It is only a hint.
+    last_index: AtomicUsize,
     last_response_number: u64,
     /// Whether the session may have delivered records, under this owner or an earlier one.
     may_have_delivered: bool,
@@ -71,7 +73,7 @@ impl SubscriptionState {
             seek_seq,
             topics: TopicNumbers::in_order(topics),
             partition_states: Vec::new(),
-            last_index: 0,
+            last_index: AtomicUsize::new(0),
             last_response_number: 0,
             may_have_delivered: false,
             in_flight: None,
@@ -137,8 +139,7 @@ impl SubscriptionState {
     }
 
     fn index_of(&self, at: &TopicPartition) -> Option<usize> {
-        let order = |state: &PartitionState| state.topic_partition.cmp(at);
-        self.partition_states.binary_search_by(order).ok()
+        self.partition_index(at.topic.as_str(), at.partition.get())
     }
 
     fn partition_state(&self, at: &TopicPartition) -> Option<&PartitionState> {
@@ -150,9 +151,9 @@ impl SubscriptionState {
         self.partition_states.get_mut(index)
     }
 
-    /// Finds the index of a record's partition. The previous index is tried first, because records
-    /// arrive in runs of one partition.
-    pub(crate) fn partition_index(&mut self, topic: &str, partition: i32) -> Option<usize> {
+    /// Finds the index of a record's partition. The previous index and the next one are tried first,
+    /// because records arrive in runs of one partition, and offsets in the order of their partitions.
+    pub(crate) fn partition_index(&self, topic: &str, partition: i32) -> Option<usize> {
         let order = |state: &PartitionState| {
             let topic_partition = &state.topic_partition;
             topic_partition
@@ -161,15 +162,13 @@ impl SubscriptionState {
                 .cmp(topic)
                 .then(topic_partition.partition.get().cmp(&partition))
         };
-        if self
-            .partition_states
-            .get(self.last_index)
-            .is_some_and(|state| order(state).is_eq())
-        {
-            return Some(self.last_index);
-        }
-        self.last_index = self.partition_states.binary_search_by(order).ok()?;
-        Some(self.last_index)
+        let states = &self.partition_states;
+        let last = self.last_index.load(Ordering::Relaxed);
+        let is_at = |index: &usize| states.get(*index).is_some_and(|it| order(it).is_eq());
+        let near = (last..last + 2).find(is_at);
+        let index = near.or_else(|| states.binary_search_by(order).ok())?;
+        self.last_index.store(index, Ordering::Relaxed);
+        Some(index)
     }
 
     /// Notes that the Kafka consumer has returned this record. Returns `false` if the record must
@@ -200,9 +199,12 @@ impl SubscriptionState {
 
     /// Returns the next offset that a poll returns, for each partition that can be read.
     pub fn positions(&self) -> Offsets {
-        self.collect_offsets(|it| {
-            (!it.is_out_of_range() && !it.start_uncommitted).then_some(it.position)
-        })
+        self.collect_offsets(PartitionState::readable_position)
+    }
+
+    /// Returns the next offset that a poll returns in this partition, if it can be read.
+    pub fn position(&self, at: &TopicPartition) -> Option<Offset> {
+        self.partition_state(at)?.readable_position()
     }
 
     /// Returns the positions at which the next owner continues. For a stream, they are those that
@@ -224,6 +226,11 @@ impl SubscriptionState {
     /// Returns the next offset that the Kafka consumer returns, for each partition.
     pub fn fetch_positions(&self) -> Offsets {
         self.collect_offsets(|partition| Some(partition.fetch_position))
+    }
+
+    /// Returns the next offset that the Kafka consumer returns in this partition.
+    pub(crate) fn fetch_position(&self, at: &TopicPartition) -> Option<Offset> {
+        Some(self.partition_state(at)?.fetch_position)
     }
 
     /// Notes that buffered records were dropped, beginning at these offsets.
@@ -324,16 +331,15 @@ impl SubscriptionState {
             self.partition_states.clear();
             self.in_flight = None;
         }
+        self.partition_states
+            .retain(|partition| !starts.contains(&partition.topic_partition));
         for (topic_partition, start) in starts.iter() {
-            self.partition_states
-                .retain(|partition| partition.topic_partition != topic_partition);
             let mut partition = PartitionState::new(topic_partition, *start, generation);
             partition.is_resumed = self.may_have_delivered;
             self.partition_states.push(partition);
         }
         self.partition_states
             .sort_by(|a, b| a.topic_partition.cmp(&b.topic_partition));
-        self.last_index = 0;
         self.check_sorted();
     }
 
@@ -345,7 +351,6 @@ impl SubscriptionState {
         self.partition_states
             .retain(|partition| !partitions.contains(&partition.topic_partition));
         self.is_assigned &= generation >= 0 || !self.partition_states.is_empty();
-        self.last_index = 0;
         if let Some(response) = &mut self.in_flight {
             response
                 .positions
@@ -357,7 +362,6 @@ impl SubscriptionState {
     pub(crate) fn revoke_all(&mut self) {
         self.partition_states.clear();
         self.is_assigned = false;
-        self.last_index = 0;
         if let Some(response) = &mut self.in_flight {
             response.positions.clear();
         }

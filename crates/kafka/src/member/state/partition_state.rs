@@ -110,6 +110,16 @@ impl PartitionState {
         self.position
     }
 
+    /// Returns the position, unless the partition cannot be read.
+    pub(super) fn readable_position(&self) -> Option<Offset> {
+        (!self.is_out_of_range() && !self.start_uncommitted).then_some(self.position)
+    }
+
+    /// Returns the next offset that goes into a response.
+    pub(crate) fn returned_position(&self) -> Offset {
+        self.returned_position
+    }
+
     /// Returns the offset that this owner has committed last, or else where it began to read.
     pub fn last_commit(&self) -> Offset {
         self.committed.unwrap_or(self.began_at)

@@ -103,7 +103,7 @@ impl TransactionalProducer {
         loop {
             let group = &commit.group;
             let wait = step.remaining();
-            let listed = ffi::group_offsets(client, group, Some(&partitions), true, None, wait);
+            let listed = ffi::group_offsets(client, group, &partitions, true, None, wait);
             let error = match listed.and_then(to_commits) {
                 Ok(commits) => return Ok(commits),
                 Err(Code::GroupIdNotFound) => return Ok(Commits::new()),

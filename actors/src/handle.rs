@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
+use parking_lot::Mutex;
 use sluice_kafka::client::AccountLogin;
 use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
@@ -18,8 +19,9 @@ use crate::session::{
     SessionReply, SessionRequest,
 };
 use crate::{
-    Assignment, Commit, Committed, LeftOutTopics, PollRequest, PollResponse, Positions,
-    ReadySession, ResumeFrom, Seek, SessionError, SessionSnapshot, TopicChange, WriteAndCommit,
+    AnsweredCommit, Assignment, Commit, Committed, LeftOutTopics, PollRequest, PollResponse,
+    Positions, ReadySession, ResumeFrom, Seek, SessionError, SessionSnapshot, TopicChange,
+    WriteAndCommit,
 };
 
 /// How long after its deadline a request still waits for the session's own response.
@@ -78,6 +80,7 @@ struct SessionHandleInner {
     first_login: Option<AccountLogin>,
     actor: Addr<SessionActor>,
     end_reason: Arc<OnceLock<EndReason>>,
+    previous_commit: Mutex<AnsweredCommit>,
 }
 
 impl SessionHandle {
@@ -95,6 +98,7 @@ impl SessionHandle {
             first_login,
             actor,
             end_reason,
+            previous_commit: Mutex::default(),
         }))
     }
 
@@ -112,6 +116,15 @@ impl SessionHandle {
     /// Returns the session's settings, with the topics that it has now.
     pub fn spec(&self) -> Arc<SessionSpec> {
         self.0.spec.borrow().clone()
+    }
+
+    /// Returns what [`remember_commit`](Self::remember_commit) got last. A new owner starts without offsets.
+    pub fn previous_commit(&self) -> AnsweredCommit {
+        self.0.previous_commit.lock().clone()
+    }
+
+    pub fn remember_commit(&self, commit: AnsweredCommit) {
+        *self.0.previous_commit.lock() = commit;
     }
 
     /// Waits until the group has assigned partitions and the session can read from them. At the

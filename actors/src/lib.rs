@@ -20,8 +20,9 @@ pub use error::SessionError;
 pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use metrics::SessionTotals;
 pub use request::{
-    Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
-    Seek, SessionSnapshot, SharedPoll, SnapshotState, TopicChange, WriteAndCommit,
+    AnsweredCommit, Assignment, Commit, Committed, PollRequest, PollResponse, Positions,
+    ReadySession, ResumeFrom, Seek, SessionSnapshot, SharedPoll, SnapshotState, TopicChange,
+    WriteAndCommit,
 };
 pub use session::{
     DeliveryAck, GroupMembershipOperation, MinResponse, ResponseSummary, ResponseWriter,

@@ -95,6 +95,14 @@ pub enum Commit {
     Operator(Offsets),
 }
 
+/// A client's commit of plain offsets, with those of partitions that the session does not hold.
+#[derive(Clone, Debug, Default)]
+pub struct AnsweredCommit {
+    pub offsets: Offsets,
+    /// Whether the client got a success for all of them.
+    pub is_confirmed: bool,
+}
+
 /// A request to write records, and to commit a cursor in the same transaction.
 #[derive(Clone)]
 pub struct WriteAndCommit {

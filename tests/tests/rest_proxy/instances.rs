@@ -273,8 +273,8 @@ async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_
     let first = Instance::create(topic.client(), json!({"auto.commit.enable": false})).await;
     let settings = json!({"auto.commit.enable": false});
     let second = Instance::create_in(topic.client(), &first.group, settings).await;
-    topic.write(0, 5).await;
-    topic.write(1, 5).await;
+    topic.write(0, 9).await;
+    topic.write(1, 9).await;
     let stored = topic
         .kafka()
         .commit(&first.group, topic.name(), [(0, 3), (1, 3)]);
@@ -294,13 +294,20 @@ async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_
         async |offsets: &[Value]| first.post("/offsets", json!({"offsets": offsets})).await;
     let own = 1 - foreign;
 
-    let progress_with_leftover = [at(own, 3), at(foreign, 0)];
-    commit(&progress_with_leftover).await.expect(200);
-    commit(&progress_with_leftover).await.expect(200);
+    let rewind_beside_progress = [at(own, 3), at(foreign, 0)];
+    for _ in 0..2 {
+        expect_error(commit(&rewind_beside_progress).await, 500, 50002);
+    }
+    assert_eq!(committed(&topic, &first).await[own], 4);
+    let leftover_beside_progress = [at(own, 4), at(foreign, 0)];
+    for _ in 0..2 {
+        commit(&leftover_beside_progress).await.expect(200);
+    }
     for refused in [
+        vec![at(own, 5), at(foreign, 1)],
         vec![at(foreign, 0)],
         vec![at(foreign, 4)],
-        vec![at(own, 4), at(foreign, -1)],
+        vec![at(own, 6), at(foreign, -1)],
         vec![at(own, 1), at(foreign, 1)],
     ] {
         expect_error(commit(&refused).await, 500, 50002);

@@ -4,11 +4,9 @@
 //! |---|---|
 //! | holds | committed by the session |
 //! | does not hold, and it is no member of its group | passed to Kafka, which takes it if the group is empty |
-//! | does not hold, although it is a member | left to the partition's owner, and confirmed only if it is a leftover that the group's commits cover |
+//! | does not hold, although it is a member | left to the partition's owner, and refused unless the group has it or it is a [leftover](leftovers) |
 
-use std::cmp::Ordering;
-
-use sluice_actors::{Commit, SessionError};
+use sluice_actors::{AnsweredCommit, Commit, SessionError};
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::Admin;
 use sluice_types::{Offsets, RestInstance, RestServer};
@@ -47,12 +45,6 @@ impl SentOffsets {
             (None, Some(next)) => as_sent(next),
             (None, None) => Ok(Commit::Delivered),
         }
-    }
-
-    /// Returns whether the client wants its group to read a partition from the first record.
-    fn starts_over(&self) -> bool {
-        let mut positions = self.offsets.iter().flatten();
-        positions.any(Position::is_before_first_record)
     }
 }
 
@@ -95,20 +87,26 @@ impl OwnerCall for SentOffsets {
         remaining.retain(|at, _| !committed.contains(at));
         // In its own partitions, the session leaves out only what a reset or a new topic has replaced.
         let remaining = not_held(session, remaining).await?;
-        if remaining.is_empty() {
-            return Ok(settings.server);
-        }
         if !is_member {
-            commit_from_outside(&here, remaining).await?;
+            if !remaining.is_empty() {
+                commit_from_outside(&here, remaining).await?;
+            }
             return Ok(settings.server);
         }
-        let stored = match stored_before {
-            Some(stored) => stored,
-            None => stored_offsets(&here, &sent).await?,
-        };
-        let may_have_leftovers = !self.starts_over() && is_progress(&committed, &stored);
-        require_reached(session, &remaining, &stored, may_have_leftovers)?;
-        Ok(settings.server)
+        let mut result = Ok(());
+        if !remaining.is_empty() {
+            let stored = match stored_before {
+                Some(stored) => stored,
+                None => stored_offsets(&here, &sent).await?,
+            };
+            let leftovers = leftovers(session.handle().previous_commit(), &committed, &stored);
+            result = require_reached(&remaining, &stored, &leftovers);
+        }
+        session.handle().remember_commit(AnsweredCommit {
+            offsets: sent,
+            is_confirmed: result.is_ok(),
+        });
+        result.map(|()| settings.server)
     }
 }
 
@@ -130,17 +128,20 @@ async fn stored_offsets(here: &Here<'_, ToInstance>, sent: &Offsets) -> Result<O
     Ok(stored.map(|_, (offset, _)| *offset))
 }
 
-/// Returns whether a commit in the instance's own partitions reports its progress, or repeats such a
-/// report. Otherwise the client wants to move its group back.
-fn is_progress(committed: &Offsets, stored: &Offsets) -> bool {
-    let changes = || {
-        committed
-            .iter()
-            .map(|(at, new)| Some(new).cmp(&stored.get(&at)))
-    };
-    let advances = changes().any(Ordering::is_gt);
-    let is_repeat = !committed.is_empty() && changes().all(Ordering::is_eq);
-    advances || is_repeat
+/// Returns the offsets that the instance can repeat in other members' partitions.
+///
+/// kafka-bridge-client sends the last offset of every partition that it has ever read. Kafka would store
+/// them, and so undo the commits of the partitions' owners. Refusing them would fail all its commits
+/// after a rebalance. So only a new offset is refused. A client that wants to move its group back gets
+/// the same refusal when it tries again, because it makes no progress in its own partitions.
+fn leftovers(previous: AnsweredCommit, committed: &Offsets, stored: &Offsets) -> Offsets {
+    let mut own = committed.iter();
+    let advances = own.any(|(at, new)| Some(new) > stored.get(&at));
+    if previous.is_confirmed || advances {
+        previous.offsets
+    } else {
+        Offsets::new()
+    }
 }
 
 /// Has the session commit in the partitions that it holds. Returns what it has committed.
@@ -197,21 +198,15 @@ async fn require_existing(admin: &Admin<'_>, offsets: &Offsets) -> Result<(), Ka
     }
 }
 
-/// Succeeds if the group's commits cover these offsets of other members' partitions.
-///
-/// kafka-bridge-client sends the last offset of every partition that it has ever read. Kafka would store
-/// them, and so undo the commits of the partitions' owners. Refusing them would fail all its commits
-/// after a rebalance. So an offset below the group's counts as such a leftover, but only beside progress
-/// in the instance's own partitions.
+/// Succeeds if the group has each of these offsets of other members' partitions, or has passed one that
+/// is a leftover.
 fn require_reached(
-    session: &LocalSession,
     offsets: &Offsets,
     stored: &Offsets,
-    may_have_leftovers: bool,
+    leftovers: &Offsets,
 ) -> Result<(), Problem> {
-    let spec = session.handle().spec();
     let is_reached = |at: &TopicPartition, sent: Offset| match stored.get(at) {
-        Some(offset) if may_have_leftovers && spec.topics.contains(&at.topic) => *offset >= sent,
+        Some(offset) if leftovers.get(at) == Some(&sent) => *offset >= sent,
         Some(offset) => *offset == sent,
         None => false,
     };

@@ -322,10 +322,6 @@ pub(super) struct Position {
 }
 
 impl Position {
-    pub(super) fn is_before_first_record(&self) -> bool {
-        self.offset.is_some_and(|it| it.0 == -1)
-    }
-
     pub(super) fn at(&self) -> TopicPartition {
         TopicPartition {
             topic: self.topic.clone(),

@@ -12,9 +12,9 @@ use sluice_types::{
 use crate::consensus::RegistryClient;
 use crate::replica::Replica;
 use crate::{
-    ClusterId, Command, CommandOutcome, Consensus, Error, FormerSubscription, LostRights, Node,
-    NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, RememberedGroup, SessionView,
-    SessionWatch, placement,
+    ClusterId, Command, CommandOutcome, Consensus, Error, FormerSource, FormerSubscription,
+    LostRights, Node, NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, RememberedGroup,
+    SessionView, SessionWatch, placement,
 };
 
 /// A handle that reads and changes the session registry. Clones use the same registry.
@@ -222,6 +222,13 @@ impl RegistryHandle {
                 QueueStatus::Deleting(_) | QueueStatus::Missing => None,
             });
         active.collect()
+    }
+
+    /// Returns the topics that queues have read before they were changed or deleted, from this node's
+    /// replica.
+    pub fn former_sources(&self) -> Vec<FormerSource> {
+        let registry = self.inner.replica.read();
+        registry.former_sources().cloned().collect()
     }
 
     /// Returns the latest incarnation of the node with this name, from this node's replica.

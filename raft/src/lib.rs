@@ -59,9 +59,9 @@ pub use net::{Transport, TransportError};
 pub use node_address::{InvalidAddress, NodeAddress};
 pub use registry::placement;
 pub use registry::{
-    CommandOutcome, ExportedQueue, FormerSubscription, LostRights, Node, PartitionCounts,
-    QueueEntry, QueuePlacement, QueueStatus, Registry, RememberedGroup, Session, SessionState,
-    SessionView,
+    CommandOutcome, ExportedQueue, FormerSource, FormerSubscription, LostRights, Node,
+    PartitionCounts, QueueEntry, QueuePlacement, QueueStatus, Registry, RememberedGroup, Session,
+    SessionState, SessionView,
 };
 pub use server::RaftServer;
 pub use store::{DiskSpace, FailureWatch, StoreFailure, VolumeError};

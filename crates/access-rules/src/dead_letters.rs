@@ -4,39 +4,65 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sluice_types::{QueueSpec, TopicName};
 
-/// The topics whose records the queues can copy to each dead-letter topic.
+type Sources = BTreeMap<TopicName, BTreeSet<TopicName>>;
+
+/// The topics whose records the queues copy to each dead-letter topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeadLetterSources(BTreeMap<TopicName, BTreeSet<TopicName>>);
+pub struct DeadLetterSources {
+    current: Sources,
+    /// Also those of queues that were changed or deleted since.
+    all: Sources,
+}
 
 impl DeadLetterSources {
     pub fn of_queues<'a>(queues: impl IntoIterator<Item = &'a QueueSpec>) -> Self {
-        let mut sources = BTreeMap::<TopicName, BTreeSet<TopicName>>::new();
+        let mut current = Sources::new();
         for queue in queues {
-            let known = sources.entry(queue.dead_letter_topic.clone()).or_default();
+            let known = current.entry(queue.dead_letter_topic.clone()).or_default();
             known.extend(queue.topics.iter().cloned());
         }
-        Self(sources)
+        Self {
+            all: current.clone(),
+            current,
+        }
+    }
+
+    /// Adds a topic whose records a queue has copied in the past.
+    pub fn add_former(&mut self, dead_letter_topic: TopicName, source: TopicName) {
+        self.all
+            .entry(dead_letter_topic)
+            .or_default()
+            .insert(source);
     }
 
     /// Returns whether a queue writes its dead letters to a topic.
     pub(crate) fn has(&self, topic: &TopicName) -> bool {
-        self.0.contains_key(topic)
+        self.current.contains_key(topic)
     }
 
-    /// Returns the topics whose records can reach a topic. A queue can read the dead letters of
-    /// another, so this can take several steps.
-    pub(crate) fn of(&self, topic: &TopicName) -> BTreeSet<&TopicName> {
-        let mut found = BTreeSet::new();
-        let mut pending = Vec::from_iter(self.0.get(topic));
-        while let Some(sources) = pending.pop() {
-            for source in sources {
-                if found.insert(source) {
-                    pending.extend(self.0.get(source));
-                }
+    /// Returns the topics whose records can reach a topic now.
+    pub(crate) fn current_of(&self, topic: &TopicName) -> BTreeSet<&TopicName> {
+        reaching(&self.current, topic)
+    }
+
+    /// Returns the topics whose records can reach a topic, or could in the past.
+    pub(crate) fn all_of(&self, topic: &TopicName) -> BTreeSet<&TopicName> {
+        reaching(&self.all, topic)
+    }
+}
+
+/// A queue can read the dead letters of another, so a record can take several steps.
+fn reaching<'a>(sources: &'a Sources, topic: &TopicName) -> BTreeSet<&'a TopicName> {
+    let mut found = BTreeSet::new();
+    let mut pending = Vec::from_iter(sources.get(topic));
+    while let Some(topics) = pending.pop() {
+        for source in topics {
+            if found.insert(source) {
+                pending.extend(sources.get(source));
             }
         }
-        found
     }
+    found
 }
 
 #[cfg(test)]
@@ -53,7 +79,8 @@ mod tests {
         let specs = queues
             .iter()
             .map(|(source, letters)| QueueSpec::new([topic(source)].into(), topic(letters)));
-        let sources = DeadLetterSources::of_queues(&Vec::from_iter(specs));
+        let mut sources = DeadLetterSources::of_queues(&Vec::from_iter(specs));
+        sources.add_former(topic("once-cards"), topic("cards"));
         let file = format!("[principal.p]\nroles = ['r']\n[role.r]\n{role}");
         let rules = Rules::parse(&file).unwrap().with_dead_letters(sources);
         let identity = rules.identify_name("p".parse().unwrap());
@@ -76,6 +103,16 @@ mod tests {
             assert!(may_read(&role, &queues, "mail.dead-letters"), "{role}");
             assert!(may_read(reading, &queues, "failed"), "{reading}");
         }
+    }
+
+    #[test]
+    fn a_denial_covers_the_dead_letters_of_a_former_source_unless_they_are_named() {
+        let role = "read = ['*']\ndeny = ['cards']";
+        assert!(!may_read(role, &[], "once-cards"));
+        assert!(!may_read(role, &[("orders", "once-cards")], "once-cards"));
+        assert!(!may_read(role, &[("once-cards", "later")], "later"));
+        let naming = "read = ['once-cards']\ndeny = ['cards']";
+        assert!(may_read(naming, &[], "once-cards"));
     }
 
     #[test]

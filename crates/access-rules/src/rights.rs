@@ -389,19 +389,21 @@ impl Rights {
         self.includes(|role| &role.deny, topic.as_str())
     }
 
-    /// Returns whether a topic may hold dead letters that are copies of denied records. Nothing says
-    /// which topics a deleted queue has read, so its dead letters need an entry without `*`.
+    /// Returns whether a topic may hold dead letters that are copies of denied records. If no queue
+    /// copies such records any more, an entry without `*` overrides that: they may have expired.
     pub(crate) fn may_hold_denied_records(&self, topic: &TopicName) -> bool {
         let Some(dead_letters) = &self.dead_letters else {
             return false;
         };
-        if dead_letters.has(topic) {
-            let mut sources = dead_letters.of(topic).into_iter();
-            return sources.any(|source| self.denies(source));
-        }
         let is_exact = |it: &Pattern| matches!(it, Pattern::Exact(name) if name == topic.as_str());
-        topic.as_str().ends_with(QueueName::DEAD_LETTER_SUFFIX)
-            && !self.patterns(|role| &role.read).any(is_exact)
+        let is_denied = |source| self.denies(source);
+        if self.patterns(|role| &role.read).any(is_exact) {
+            return dead_letters.current_of(topic).into_iter().any(is_denied);
+        }
+        // The registry does not know the sources of every deleted queue.
+        let is_orphaned =
+            topic.as_str().ends_with(QueueName::DEAD_LETTER_SUFFIX) && !dead_letters.has(topic);
+        is_orphaned || dead_letters.all_of(topic).into_iter().any(is_denied)
     }
 
     fn includes(&self, list: RoleList, name: &str) -> bool {

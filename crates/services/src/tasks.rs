@@ -127,7 +127,11 @@ impl Services {
             loop {
                 let queues = registry.queues();
                 let specs = queues.iter().map(|(_, spec)| spec.as_ref());
-                access.set_dead_letters(DeadLetterSources::of_queues(specs));
+                let mut sources = DeadLetterSources::of_queues(specs);
+                for former in registry.former_sources() {
+                    sources.add_former(former.dead_letter_topic, former.topic);
+                }
+                access.set_dead_letters(sources);
                 changes.changed().await;
             }
         }

@@ -22,6 +22,7 @@
 //!                       +----+
 //! ```
 
+mod former_sources;
 mod former_subscriptions;
 mod node;
 mod nodes;
@@ -44,6 +45,8 @@ use sluice_types::{
 };
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
+pub use former_sources::FormerSource;
+use former_sources::FormerSources;
 pub use former_subscriptions::FormerSubscription;
 use former_subscriptions::FormerSubscriptions;
 pub use node::Node;
@@ -133,6 +136,8 @@ pub struct Registry {
     former_subscriptions: FormerSubscriptions,
     #[serde(default, with = "Since::<2>")]
     remembered_groups: RememberedGroups,
+    #[serde(default, with = "Since::<3>")]
+    former_sources: FormerSources,
 }
 
 impl Registry {
@@ -246,10 +251,9 @@ impl Registry {
                 revision,
                 spec,
                 principal,
-            } => self
-                .queues
-                .put(name, revision, spec, principal, &self.nodes)
-                .into(),
+            } => self.change_queue(&name, |queues, nodes| {
+                queues.put(name.clone(), revision, spec, principal, nodes)
+            }),
             Command::MoveQueue { to, .. } if !self.accepts_work(&to) => {
                 CommandOutcome::NodeNotAlive
             }
@@ -262,11 +266,35 @@ impl Registry {
                 .queues
                 .move_to(&name, replaces, to.name, is_pinned)
                 .into(),
-            Command::DeleteQueue { name, revision } => self.queues.delete(name, revision).into(),
+            Command::DeleteQueue { name, revision } => {
+                self.change_queue(&name, |queues, _| queues.delete(name.clone(), revision))
+            }
             Command::RemoveQueue { name, revision } => self.queues.remove(&name, revision).into(),
             #[cfg(test)]
             Command::OfVersion2 => CommandOutcome::ClusterChanged,
         }
+    }
+
+    /// Changes or deletes a queue, and remembers the topics that it no longer reads.
+    fn change_queue(
+        &mut self,
+        name: &QueueName,
+        change: impl FnOnce(&mut QueueTable, &NodeTable) -> QueueOutcome,
+    ) -> CommandOutcome {
+        let before = self.queues.get(name);
+        let outcome = change(&mut self.queues, &self.nodes);
+        // A node of an earlier protocol version could not read them in a snapshot.
+        if let QueueStatus::Active(old) = &before.status
+            && self.active_version().get() >= 3
+        {
+            match &self.queues.get(name).status {
+                QueueStatus::Active(new) => self.former_sources.note_change(old, Some(new)),
+                QueueStatus::Deleting(_) | QueueStatus::Missing => {
+                    self.former_sources.note_change(old, None);
+                }
+            }
+        }
+        outcome.into()
     }
 
     /// Returns whether a node with another name accepts work.
@@ -381,6 +409,11 @@ impl Registry {
     /// Returns all queues, sorted by name, including those being deleted.
     pub fn queues(&self) -> impl Iterator<Item = (&QueueName, QueueEntry)> {
         self.queues.iter()
+    }
+
+    /// Returns the topics that queues have read before they were changed or deleted.
+    pub fn former_sources(&self) -> impl Iterator<Item = &FormerSource> {
+        self.former_sources.iter()
     }
 
     /// Returns the owner of a queue; `None` if there is no such queue, or no node can run it.

@@ -21,10 +21,13 @@ use super::records::*;
 use super::*;
 use crate::registry::tests::{
     change_node, claim, create, delete_queue, id, known_orders, move_to, node, node_id,
-    of_principal, put_queue_as, register, registry_of, remove, remove_queue,
+    of_principal, put_queue, put_queue_as, queue_name, register, registration, registry_of, remove,
+    remove_queue,
 };
 use crate::types::*;
-use crate::{Command, NodeState, ProtocolVersion, QueueRevision, RaftId};
+use crate::{
+    Command, NodeRegistration, NodeState, ProtocolVersion, QueueRevision, RaftId, Registry,
+};
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     let node_id = RaftId::from(7);
@@ -341,6 +344,29 @@ fn a_remembered_group_needs_version_2_and_is_written_as_it_was_recorded() {
 }
 
 #[test]
+fn former_sources_are_remembered_from_version_3_on_and_written_as_they_were_recorded() {
+    let with_deleted_queue = |version| {
+        let to = ProtocolVersion::from_number(version);
+        let mut registry = Registry::default();
+        registry.apply(Command::RegisterNode(NodeRegistration {
+            protocol_version: to,
+            ..registration(node("a"), None)
+        }));
+        registry.apply(Command::RaiseVersion { to });
+        let revision = |registry: &Registry| registry.queue(&queue_name("q")).revision;
+        registry.apply(put_queue("q", revision(&registry), 5));
+        registry.apply(delete_queue("q", revision(&registry)));
+        EncodedSnapshot {
+            registry,
+            ..snapshot()
+        }
+    };
+    assert_eq!(needed_version(&with_deleted_queue(2)).get(), 1);
+    assert_eq!(needed_version(&with_deleted_queue(3)).get(), 3);
+    assert_format("snapshot-former-sources", &with_deleted_queue(3));
+}
+
+#[test]
 fn a_seek_of_an_operator_is_written_as_it_was_recorded() {
     let seq = SeekSeq::from_number(300);
     let [offset, log_end] = [5, 20].map(|it| Offset::new(it).unwrap());
@@ -473,7 +499,7 @@ fn bytes_of_another_version_or_kind_are_refused_by_name() {
     let later = decode::<EncodedLogId>(&bytes).unwrap_err();
     assert_eq!(
         later.to_string(),
-        "LogId: written in version 9, this build supports version 2"
+        "LogId: written in version 9, this build supports version 3"
     );
     assert_eq!(
         decode::<EncodedVote>(&[1]).unwrap_err(),

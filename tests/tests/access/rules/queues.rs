@@ -317,4 +317,21 @@ async fn a_denial_of_a_topic_covers_its_dead_letters() {
     let refused = analyst.call(reqwest::Method::GET, &path, ()).await;
     let refused = refused.expect_problem(403, "access_denied");
     assert_eq!(refused["missing"], json!([{"read": letters}]));
+
+    // The second topic shows when the node has seen the change.
+    let orders = create_topic("orders", 0).await;
+    let others = create_topic("failed", 0).await;
+    let changed = json!({"topics": [orders], "dead_letter_topic": letters});
+    queue.configure(changed).await.expect(200);
+    let later = TestQueue::new(&access.client("owner", &node.client()), &[&cards]);
+    let configured = later.configure(json!({"dead_letter_topic": others})).await;
+    configured.expect(200);
+    eventually(DEADLINE, "the later queue is known", async || {
+        let path = format!("/messages/{others}");
+        let read = analyst.call(reqwest::Method::GET, &path, ()).await;
+        (read.status() == Some(403)).then_some(()).ok_or(read)
+    })
+    .await;
+    let refused = analyst.call(reqwest::Method::GET, &path, ()).await;
+    refused.expect_problem(403, "access_denied");
 }

@@ -23,6 +23,10 @@
  * All consumers of the process also share one limit for their memory. What the consumers themselves
  * leave of it is the *pool* for records. A consumer reads ahead only a part of what is free there.
  *
+ * A round trip brings at most one response, so the configured limits starve a fast reader of a distant
+ * broker. Each time a reader has waited for a backlog, the *scale* of its limits doubles. It is halved
+ * for each second without such a wait, and falls back to 1 while half of the pool is in use.
+ *
  * A fetch needs a *permit*, which reserves enough for one batch until the response is read. With a
  * known backlog, it waits for one before it is sent, first come, first served. Other fetches may stay
  * at the broker for seconds, so they ask when their response begins. If they get none, SMALL_BYTES
@@ -46,6 +50,13 @@
 
 /* A consumer reads ahead at most this part of the free memory. */
 #define FREE_MEMORY_DIVISOR 32
+
+/* How often the scale can double, and after how many microseconds without a wait it is halved. */
+#define MAX_DOUBLINGS 3
+#define SCALE_TIME (1000 * 1000)
+
+/* What a fetch response needs beside its records. librdkafka's configuration has the same margin. */
+#define RESPONSE_OVERHEAD 512
 
 /* The least that a consumer with a permit reads ahead. Less would make fetches inefficient. */
 #define MIN_MEMORY (256 * 1024)
@@ -167,6 +178,7 @@ struct totals {
         int64_t bytes;
         /* The partitions that have records here or in Kafka. */
         int busy;
+        rd_bool_t has_backlog;
         /* The lowest `served_at` of the empty partitions that wait for a fetch from another broker. */
         int64_t longest_waiting;
 };
@@ -184,11 +196,19 @@ add_up(struct sluice_consumer *consumer, const rd_kafka_broker_t *rkb, rd_ts_t n
                 totals.records += records;
                 totals.bytes += PEEK(rktp->rktp_fetchq->rkq_qsize);
                 totals.busy += records > 0 || has_backlog(rktp);
+                totals.has_backlog |= has_backlog(rktp) && !RD_KAFKA_TOPPAR_IS_PAUSED(rktp);
                 if (records == 0 && PEEK(rktp->rktp_broker) != rkb &&
                     !RD_KAFKA_TOPPAR_IS_PAUSED(rktp) && is_due(rktp, now))
                         totals.longest_waiting = RD_MIN(totals.longest_waiting, served_at);
         }
         return totals;
+}
+
+/* The consumer's lock must be held. */
+static void set_scale(struct sluice_consumer *consumer, int64_t doublings, rd_ts_t now) {
+        POKE(consumer->doublings, doublings);
+        POKE(consumer->taken_load, 0);
+        consumer->scaled_at = now;
 }
 
 /* Taking records */
@@ -255,6 +275,7 @@ static rd_kafka_op_t *try_take_record(rd_kafka_toppar_t *rktp) {
                 rd_kafka_q_deq0(rkq, rko);
                 rko->rko_evtype = RD_KAFKA_EVENT_FETCH;
                 mark_served(rktp);
+                add(&consumer_of(rktp)->taken_load, load(&rkq->rkq_rk->rk_conf, 1, rko->rko_len));
         } else
                 rko = NULL;
         mtx_unlock(&rkq->rkq_lock);
@@ -273,6 +294,7 @@ static rd_kafka_op_t *take_in_turn(struct sluice_consumer *consumer) {
 
                 mtx_lock(&consumer->lock);
                 if (!(rktp = TAILQ_FIRST(&consumer->ready))) {
+                        consumer->has_run_dry = rd_true;
                         mtx_unlock(&consumer->lock);
                         return NULL;
                 }
@@ -301,6 +323,7 @@ static rd_kafka_op_t *take_in_turn(struct sluice_consumer *consumer) {
                                                          rd_kafka_poll_cb, NULL);
                 if (rko) {
                         mark_served(rktp);
+                        add(&consumer->taken_load, load(&rkq->rkq_rk->rk_conf, 1, rko->rko_len));
                 } else {
                         rd_kafka_q_lock(rkq);
                         mtx_lock(&consumer->lock);
@@ -412,6 +435,8 @@ rd_bool_t sluice_start_partition(rd_kafka_toppar_t *rktp) {
         is_open = consumer->events != NULL;
         if (is_open && !rktp->rktp_sluice.is_started) {
                 rktp->rktp_sluice.is_started = rd_true;
+                /* A reader of short ranges would drop most of what it has read ahead. */
+                set_scale(consumer, 0, rd_clock());
                 rd_kafka_toppar_keep(rktp);
                 TAILQ_INSERT_TAIL(&consumer->started, rktp, rktp_sluice.started_link);
         }
@@ -469,6 +494,28 @@ int64_t sluice_allowed_memory(void) {
         const int64_t part = free_memory() / FREE_MEMORY_DIVISOR;
 
         return lacks_permit ? SMALL_BYTES : RD_MAX(part, MIN_MEMORY);
+}
+
+int64_t sluice_scaled(rd_kafka_t *rk, int64_t bytes) {
+        return bytes << PEEK(rk->rk_sluice.doublings);
+}
+
+/* Adapts the scale to the reader. The consumer's lock must be held. */
+static void adapt_scale(rd_kafka_t *rk, rd_bool_t has_backlog, rd_ts_t now) {
+        struct sluice_consumer *consumer = &rk->rk_sluice;
+        const int64_t limit              = sluice_scaled(rk, rk->rk_conf.queued_max_msg_bytes);
+        const int64_t halvings           = (now - consumer->scaled_at) / SCALE_TIME;
+        /* A seek or a pause empties the queues too, so the reader must have taken the records. */
+        const rd_bool_t has_waited =
+            consumer->has_run_dry && has_backlog && PEEK(consumer->taken_load) >= limit / 4;
+
+        consumer->has_run_dry = rd_false;
+        if (free_memory() < ordinary_limit() / 2)
+                set_scale(consumer, 0, now);
+        else if (has_waited)
+                set_scale(consumer, RD_MIN(consumer->doublings + 1, MAX_DOUBLINGS), now);
+        else if (halvings > 0)
+                set_scale(consumer, RD_MAX(consumer->doublings - halvings, 0), now);
 }
 
 /* Returns the size up to which a batch needs no reservation of its own. */
@@ -772,7 +819,11 @@ static int compare_ranks(const void *a, const void *b) {
 }
 
 int32_t sluice_max_response_bytes(rd_kafka_broker_t *rkb) {
-        return (int32_t)RD_MIN(rkb->rkb_rk->rk_conf.fetch_max_bytes, sluice_allowed_memory());
+        const rd_kafka_conf_t *conf = &rkb->rkb_rk->rk_conf;
+        const int64_t readable      = conf->recv_max_msg_size - RESPONSE_OVERHEAD;
+        const int64_t bytes         = RD_MIN(sluice_scaled(rkb->rkb_rk, conf->fetch_max_bytes), readable);
+
+        return (int32_t)RD_MIN(bytes, sluice_allowed_memory());
 }
 
 /* Returns how many bytes from Kafka fill the partition's share. The latest response shows how much
@@ -791,20 +842,20 @@ static int64_t missing_bytes(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
 static int32_t bytes_to_request(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
         const int64_t missing     = missing_bytes(rktp, first_bytes);
         const int64_t batch_bytes = RD_MAX(rktp->rktp_sluice.next_batch_bytes, 1);
+        const int64_t max_bytes   = sluice_scaled(rktp->rktp_rkt->rkt_rk, rktp->rktp_fetch_msg_max_bytes);
         int64_t bytes             = batch_bytes;
 
         /* The margin is for further batches that are a little larger than the next one. */
         if (missing > batch_bytes)
                 bytes = (missing + batch_bytes - 1) / batch_bytes * batch_bytes + batch_bytes / 8;
-        return (int32_t)RD_MIN(bytes + BATCH_PREFIX_BYTES, rktp->rktp_fetch_msg_max_bytes);
+        return (int32_t)RD_MIN(bytes + BATCH_PREFIX_BYTES, RD_MIN(max_bytes, INT32_MAX));
 }
 
 int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         struct sluice_consumer *consumer = &rkb->rkb_rk->rk_sluice;
         const rd_kafka_conf_t *conf      = &rkb->rkb_rk->rk_conf;
         const int64_t allowed            = sluice_allowed_memory();
-        const int64_t limit              = RD_MIN(conf->queued_max_msg_bytes, allowed);
-        int64_t total, share, first_bytes;
+        int64_t limit, response_limit, total, share, first_bytes;
         int i, with_backlog = 0, wait_ms = conf->fetch_wait_max_ms;
         rd_bool_t is_open, has_left_out = rd_false, has_due = rd_false;
         rd_bool_t needs_permit = rkb->rkb_permit.is_discarded;
@@ -819,10 +870,13 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         mtx_lock(&consumer->lock);
         is_open = consumer->events != NULL;
         totals  = add_up(consumer, rkb, now);
+        adapt_scale(rkb->rkb_rk, totals.has_backlog, now);
         mtx_unlock(&consumer->lock);
-        total = load(conf, totals.records, totals.bytes);
+        limit          = RD_MIN(sluice_scaled(rkb->rkb_rk, conf->queued_max_msg_bytes), allowed);
+        response_limit = sluice_scaled(rkb->rkb_rk, conf->fetch_max_bytes);
+        total          = load(conf, totals.records, totals.bytes);
         if (!is_open || total >= limit || memory(totals.records, totals.bytes) >= allowed ||
-            (total > 0 && rd_atomic64_get(&consumer->response_bytes) >= limit + conf->fetch_max_bytes))
+            (total > 0 && rd_atomic64_get(&consumer->response_bytes) >= limit + response_limit))
                 return -1;
         share = limit / RD_MAX(RD_MIN(totals.busy, MAX_SHARES), 1);
 
@@ -855,7 +909,7 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
                             rkb, CIRCLEQ_FIRST(&rkb->rkb_active_toppars), "planning a fetch");
                 /* The broker fills the response in this order, and the first batch always fits. */
                 rd_list_sort(&selected, compare_ranks);
-                first_bytes = conf->fetch_max_bytes / RD_MAX(RD_MIN(with_backlog, MAX_SHARES), 1);
+                first_bytes = response_limit / RD_MAX(RD_MIN(with_backlog, MAX_SHARES), 1);
                 RD_LIST_FOREACH(rktp, &selected, i) {
                         POKE(rktp->rktp_sluice.fetched_at, now);
                         rktp->rktp_sluice.share     = share;

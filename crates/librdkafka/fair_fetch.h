@@ -45,6 +45,13 @@ struct sluice_consumer {
         time_t polled_at;
         /* Whether the brokers' threads wait for the next record to be taken. */
         rd_bool_t is_stalled;
+        /* The scale of the limits as a power of two, when it was set, and the load that the reader has
+         * taken since. */
+        int64_t doublings;
+        rd_ts_t scaled_at;
+        int64_t taken_load;
+        /* Whether the reader has found no record since a fetch was last planned. */
+        rd_bool_t has_run_dry;
 };
 
 struct sluice_partition {
@@ -99,6 +106,8 @@ struct sluice_permit {
 rd_bool_t sluice_start_partition(struct rd_kafka_toppar_s *rktp);
 void sluice_stop_partition(struct rd_kafka_toppar_s *rktp);
 
+/* Returns what a configured limit in bytes is now for this consumer. */
+int64_t sluice_scaled(struct rd_kafka_s *rk, int64_t bytes);
 /* Returns how much memory the records of one consumer may take now. */
 int64_t sluice_allowed_memory(void);
 /* Returns how many records of a batch may be read at a time. */

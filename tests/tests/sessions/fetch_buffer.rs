@@ -1,9 +1,14 @@
 //! Tests the records that a session fetches while it is not polled. The records are large, so
 //! the session soon stops fetching.
 
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use kacrab_protocol::generated::FetchResponseData;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::kafka::TestRecord;
+use sluice_tests::kafka::{RewritingProxy, TestRecord};
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{ApiResponse, TestKafka, TestNode, TestSession, TestTopic, partition_offsets};
 
@@ -240,4 +245,41 @@ async fn sessions_take_turns_with_records_that_do_not_all_fit_into_memory() {
     let records = first.read(1).await;
     assert_eq!(partition_offsets(&records), [(0, 0)]);
     assert!(records[0]["value"].as_str().unwrap().len() >= BYTES);
+}
+
+#[tokio::test]
+async fn a_session_whose_reader_waits_for_a_distant_broker_fetches_more_at_a_time() {
+    const CONFIGURED: usize = 64 * 1024;
+    const COUNT: i32 = 1_000;
+    const ROUND_TRIP: Duration = Duration::from_millis(30);
+    let kafka = TestKafka::shared().await;
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let node = TestNode::builder()
+        .bootstrap(&proxy.bootstrap())
+        .env("SLUICE_KAFKA__CONSUMER__FETCH_MAX_BYTES", CONFIGURED)
+        .env("SLUICE_KAFKA__CONSUMER__QUEUED_MAX_MESSAGES_KBYTES", 128);
+    let node = node.start().await;
+    let topic = TestTopic::create_for_node(&node, 2, &[]).await;
+    let record = |number| TestRecord::value(vec![b'x'; 4_000]).partition(number % 2);
+    let writing = kafka.produce_in_batches(topic.name(), (0..COUNT).map(record), 2);
+    writing.await.unwrap();
+    let (report, sizes) = mpsc::channel();
+    proxy.rewrite(move |response: &mut FetchResponseData| {
+        let partitions = response.responses.iter().flat_map(|it| &it.partitions);
+        let records = partitions.filter_map(|it| it.records.as_ref());
+        let _ = report.send(records.map(|bytes| bytes.len()).sum::<usize>());
+        thread::sleep(ROUND_TRIP);
+    });
+
+    let session = topic.subscribe(json!({})).await;
+    let mut read = partition_offsets(&session.read(COUNT as usize).await);
+
+    read.sort_by_key(|(partition, _)| *partition);
+    let offsets = |partition| (0..i64::from(COUNT / 2)).map(move |offset| (partition, offset));
+    assert_eq!(read, Vec::from_iter(offsets(0).chain(offsets(1))));
+    let largest = sizes.try_iter().max().unwrap();
+    assert!(
+        (CONFIGURED * 3 / 2..=CONFIGURED * 8).contains(&largest),
+        "the largest response has {largest} bytes"
+    );
 }

@@ -15,6 +15,10 @@
  * More requests in flight would only make each one smaller. So a request waits for the responses to
  * the earlier ones, unless there are enough records to fill it.
  *
+ * Writers that wait for their results would then form two groups, each of which waits for the other's
+ * request. So after a response, a producer with a short linger *gathers*: it waits until as many records
+ * have been added as that response has confirmed, but at most for a part of its round trip.
+ *
  * A broker that enforces a quota responds at once, and then reads nothing from the connection for the
  * throttle time in its response (KIP-219). A request that is sent meanwhile could time out with an
  * unknown result, so the records wait in their partitions instead.
@@ -31,6 +35,9 @@
 #define ACCEPTED_HALF_LIFE_US (5 * 1000 * 1000)
 /* A request can be sent behind open ones if the broker has accepted this many times their size. */
 #define ACCEPTED_PER_OPEN_BYTE 4
+/* A producer gathers for at most this part of a round trip, and no longer than Java's lingers. */
+#define GATHER_DIVISOR 2
+#define MAX_GATHER_US (5 * 1000)
 
 /* A batch in a request. */
 struct batch {
@@ -47,6 +54,8 @@ struct sluice_produce_request {
         rd_list_t batches;
         /* The sum of the sizes of their own requests. The joined request is smaller. */
         size_t size;
+        int records;
+        rd_ts_t sent_at;
 };
 
 static rd_kafka_toppar_t *partition_of(const struct batch *batch) {
@@ -103,6 +112,23 @@ static rd_bool_t may_pipeline(rd_kafka_broker_t *rkb, rd_ts_t now) {
         const size_t open_bytes = rkb->rkb_sender.open_requests * max_request_size(rkb);
 
         return open_bytes <= recently_accepted(&rkb->rkb_sender, now) / ACCEPTED_PER_OPEN_BYTE;
+}
+
+/* Gathering */
+
+/* Must be called before the writers get their results. */
+static void start_gathering(rd_kafka_broker_t *rkb, const struct sluice_produce_request *answered) {
+        const rd_ts_t linger = rkb->rkb_rk->rk_conf.buffering_max_us;
+        const rd_ts_t now    = rd_clock();
+
+        if (linger == 0 || linger >= MAX_GATHER_US)
+                return;
+        rkb->rkb_sender.gather_until = now + RD_MIN((now - answered->sent_at) / GATHER_DIVISOR, MAX_GATHER_US);
+        rd_atomic64_set(&rkb->rkb_sender.awaited_records, answered->records);
+}
+
+static rd_bool_t is_gathering(struct sluice_sender *sender, rd_ts_t now) {
+        return now < sender->gather_until && rd_atomic64_get(&sender->awaited_records) > 0;
 }
 
 /* Responses */
@@ -241,12 +267,14 @@ static void on_response(rd_kafka_t *rk,
         if (!err && !read_response(response, &request->batches, &common_fields, &throttle_ms))
                 err = result_lost;
 
-        if (!err)
+        if (!err) {
                 note_throttle_time(&rkb->rkb_sender, request->size, throttle_ms);
-        else if (rd_kafka_buf_was_sent(sent))
+                start_gathering(rkb, request);
+        } else if (rd_kafka_buf_was_sent(sent)) {
                 /* Only a retry can tell whether these batches are stored, and the broker reads a new
                  * connection at once. */
                 rkb->rkb_sender.throttled_until = 0;
+        }
 
         RD_LIST_FOREACH(batch, &request->batches, index) {
                 /* The handler decides by this flag whether the broker can have stored the records. */
@@ -353,6 +381,7 @@ static void send_request(rd_kafka_broker_t *rkb) {
 
         sender->next_request = NULL;
         sender->open_requests++;
+        request->sent_at = rd_clock();
         if (rd_list_cnt(&request->batches) == 1) {
                 /* Nothing needs to be copied, and this batch can be a record of any size. */
                 buffer = ((struct batch *)rd_list_first(&request->batches))->buffer;
@@ -383,6 +412,7 @@ void sluice_add_batch(rd_kafka_broker_t *rkb, rd_kafka_buf_t *buffer, size_t rec
         batch->records_size = records_size;
         rd_list_add(&sender->next_request->batches, batch);
         sender->next_request->size += size;
+        sender->next_request->records += rd_kafka_msgq_len(&buffer->rkbuf_batch.msgq);
 }
 
 /* Turns. A producer can know thousands of partitions, and visits only those that have records. */
@@ -391,6 +421,7 @@ void sluice_init_sender(struct sluice_sender *sender) {
         TAILQ_INIT(&sender->active);
         TAILQ_INIT(&sender->activated);
         rd_atomic64_init(&sender->added_bytes, 0);
+        rd_atomic64_init(&sender->awaited_records, 0);
 }
 
 /* The caller holds the partition's lock. */
@@ -432,15 +463,19 @@ void sluice_leave_sender(rd_kafka_broker_t *rkb, rd_kafka_toppar_t *rktp) {
 rd_bool_t sluice_note_record(rd_kafka_toppar_t *rktp, const rd_kafka_msg_t *rkm) {
         rd_kafka_broker_t *rkb = rktp->rktp_broker;
         const size_t size      = rd_kafka_msg_wire_size(rkm, 2 /* the current record format */);
+        rd_bool_t is_last_awaited;
         size_t added_bytes;
 
         if (!rkb || !rd_kafka_is_idempotent(rkb->rkb_rk))
                 return rd_false;
-        added_bytes = rd_atomic64_add(&rkb->rkb_sender.added_bytes, size);
+        added_bytes     = rd_atomic64_add(&rkb->rkb_sender.added_bytes, size);
+        is_last_awaited = rd_atomic64_sub(&rkb->rkb_sender.awaited_records, 1) == 0;
         if (!rktp->rktp_turn.is_active) {
                 activate(rkb, rktp);
                 return rd_true;
         }
+        if (is_last_awaited)
+                return rd_true;
         /* This record is the one that fills a request. */
         return added_bytes >= max_request_size(rkb) && added_bytes - size < max_request_size(rkb);
 }
@@ -452,7 +487,7 @@ static rd_bool_t may_start_request(rd_kafka_broker_t *rkb, rd_ts_t now) {
                 return rd_false;
         if (rd_kafka_bufq_cnt(&rkb->rkb_outbufs) >= rkb->rkb_rk->rk_conf.queue_backpressure_thres)
                 return rd_false;
-        if (sender->open_requests == 0 || sender->has_backlog)
+        if ((sender->open_requests == 0 && !is_gathering(sender, now)) || sender->has_backlog)
                 return rd_true;
         return (size_t)rd_atomic64_get(&sender->added_bytes) >= max_request_size(rkb);
 }
@@ -507,7 +542,12 @@ int sluice_serve_partitions(rd_kafka_broker_t *rkb,
         if (is_filling) {
                 sender->has_backlog = rd_false;
                 rd_atomic64_set(&sender->added_bytes, 0);
+                /* A record that still lingered would make its writer wait for the request after this. */
+                flushing |= sender->gather_until > 0;
+                sender->gather_until = 0;
         }
+        if (now < sender->gather_until)
+                *next_wakeup = RD_MIN(*next_wakeup, sender->gather_until);
         if (now < sender->throttled_until)
                 *next_wakeup = RD_MIN(*next_wakeup, sender->throttled_until);
         take_activated(rkb);

@@ -22,6 +22,9 @@ struct sluice_sender {
         rd_bool_t has_backlog;
         /* The requests without a response, including those that are not yet sent. */
         int open_requests;
+        /* Until when the producer gathers, or 0, and for how many more records. Any thread counts them. */
+        rd_ts_t gather_until;
+        rd_atomic64_t awaited_records;
         /* The end of the throttle time of the last response. */
         rd_ts_t throttled_until;
         /* The size of the requests that the broker has accepted since it last throttled one. It is

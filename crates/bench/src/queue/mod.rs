@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use sluice_tests::{Error, TestKafka, unique};
 
-pub(crate) use worker::{HttpWorker, Worker, texts_of};
+pub(crate) use worker::{HttpWorker, Worker, take_messages, texts_of};
 
 /// Measures the speed and fairness of queues, and how much they read from Kafka
 #[derive(Debug, Args)]

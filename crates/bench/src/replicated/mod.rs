@@ -48,7 +48,7 @@ pub(crate) struct Options {
     #[arg(long, env = "BENCH_SECONDS", default_value_t = 4)]
     seconds: u32,
     /// The number of records in each backlog of `reading`
-    #[arg(long, default_value_t = 200_000)]
+    #[arg(long, default_value_t = 400_000)]
     records: u64,
 }
 
@@ -65,7 +65,7 @@ enum Part {
     Transactions,
     /// Works off one queue, and 18 at once
     Queues,
-    /// Reads even and uneven batches from a near and a far broker
+    /// Reads few and many partitions from a near and a far broker
     Reading,
     /// Measures the CPU time of a write, before and after writes to 2,000 other partitions
     Cost,

@@ -15,7 +15,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all logins librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
+.PHONY: help help-all logins librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -95,7 +95,8 @@ rust-guide: ## build and run the example of the Rust guide, in a project outside
 install-check: ## install the last commit with cargo, from git and from an archive, and run it
 	tests/checks/check-install
 
-# Run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan).
+# Run the main benchmarks, and write their results into docs/internals/benchmarks.md (Python, Node, Go;
+# Debian: nginx-light libnginx-mod-nchan redis-server). It needs root, for cgroups.
 bench: ### run the main benchmarks
 	crates/bench/run $(ARGS)
 
@@ -103,16 +104,17 @@ bench-%: ### run one benchmark; bench-help lists them
 	ulimit -n $$(ulimit -Hn); $(BENCH) $* $(ARGS)
 
 bench-queue: $(TOOLS)/nats-server
+bench-interfaces: $(TOOLS)/bench clients/typescript/dist
+
+clients/typescript/dist: $(TOOLS)/typescript $(wildcard clients/typescript/src/*)
+	$(TSC) --project clients/typescript
+	touch $@
 
 bench-clients: $(TOOLS)/bench ## measure the client libraries beside BullMQ, and print a table (Python, Node; Debian: redis-server)
 	$(TOOLS)/bench/bin/python clients/bench/run $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
-
-bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
-	$(CARGO) build --release --locked --package sluice-node
-	$(TOOLS)/serializers/bin/python tests/checks/check-serializers --records 20000 --sluice target/release/sluice
 
 bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
 	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)

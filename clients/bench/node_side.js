@@ -54,15 +54,7 @@ async function sluice() {
   );
   const meter = new Meter();
   const { handle, signal } = meter;
-  const member = { group: name, auto_offset_reset: "earliest", signal };
-  async function copy({ value }) {
-    await handle();
-    return { topic: `${name}-out`, value };
-  }
-  if (kind === "work") await client.work(name, handle, { topics: name, concurrency, signal });
-  else if (kind === "consume") await client.consume(name, handle, member);
-  else if (kind === "transform") await client.transform(name, copy, member);
-  else for await (const _ of client.stream(name, { from: "earliest", signal })) await handle();
+  await client.work(name, handle, { topics: name, concurrency, signal });
   return meter.seconds;
 }
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures::future::join_all;
 use serde_json::json;
 use sluice_tests::cpu_time::{CpuTime, threads_and_memory};
@@ -20,6 +20,9 @@ use crate::common::{
 /// Measures what idle sessions cost, compared with librdkafka consumers
 #[derive(Debug, Args)]
 pub(crate) struct Options {
+    /// The parts to run. The default is all parts
+    #[arg(long, value_enum)]
+    part: Vec<Part>,
     /// The numbers of sessions, as far as the limit of open files allows. Each has its own group
     #[arg(long, value_delimiter = ',', default_value = "100,2000")]
     sessions: Vec<usize>,
@@ -32,12 +35,17 @@ pub(crate) struct Options {
     /// The number of partitions that each session reads
     #[arg(long, default_value_t = 4)]
     partitions: u8,
-    /// Leaves out kfake, which needs Go
-    #[arg(long)]
-    only_kafka: bool,
-    /// Measures only how many sessions a node accepts, and how they read a backlog
-    #[arg(long)]
-    only_backlog: bool,
+}
+
+/// A part of the benchmark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Measures how many sessions a node accepts, and how they read a backlog
+    Backlog,
+    /// Measures idle sessions on Kafka, beside librdkafka
+    Kafka,
+    /// Measures them on 3 and 30 brokers of kfake, which needs Go
+    Brokers,
 }
 
 /// How long new consumers get to finish their start before they are measured.
@@ -127,7 +135,9 @@ async fn measure_native(cluster: &Cluster<'_>, options: &Options) -> Usage {
             settings: NativeSettings::Default,
         }));
         let _: Joined = process.read_result().await;
-        sleep(SETTLE_TIME).await;
+        if consumers > 0 {
+            sleep(SETTLE_TIME).await;
+        }
         Usage::measure(process.pid(), cluster, options).await
     };
     let empty = measure(0).await;
@@ -307,7 +317,7 @@ async fn measure_backlog(
     ])
 }
 
-pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
+async fn run_backlogs(kafka: &TestKafka, options: &Options) -> Result<(), Error> {
     let mut table = Table::new([
         "backlog",
         "sessions",
@@ -324,15 +334,15 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     ] {
         let config = format!("[limits]\nmemory_bytes = '{memory}'\n{cluster}");
         let node = TestNode::builder().kafka(kafka).config(&config);
-        let figures = measure_backlog(kafka, node.try_start().await?, &options).await?;
+        let figures = measure_backlog(kafka, node.try_start().await?, options).await?;
         let label = [format!("{kind} node, {memory}")];
         table.row(label.into_iter().chain(figures.map(|it| it.to_string())));
     }
     println!("{table}");
-    if options.only_backlog {
-        return Ok(());
-    }
+    Ok(())
+}
 
+async fn run_on_kafka(kafka: &TestKafka, options: &Options) -> Result<(), Error> {
     let empty_topic = &unique("idle");
     let probe_topic = &unique("probe");
     for topic in [empty_topic, probe_topic] {
@@ -349,17 +359,19 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "For each consumer of an empty topic with {} partitions\n",
         options.partitions
     );
-    let runs = measure_nodes(&cluster, max_sessions(1), &options).await?;
+    let runs = measure_nodes(&cluster, max_sessions(1), options).await?;
     // Last, so that the broker's code is compiled by now.
-    let native = measure_native(&cluster, &options).await;
+    let native = measure_native(&cluster, options).await;
     let headings = ["both CPUs x librdkafka"];
     print_runs(&cluster, Some(native), &runs, headings, |usage, _| {
         [(usage.cpu + usage.broker_cpu) / (native.cpu + native.broker_cpu)]
     });
-    if options.only_kafka {
-        return Ok(());
-    }
+    Ok(())
+}
 
+async fn run_on_kfake(options: &Options) -> Result<(), Error> {
+    let empty_topic = &unique("idle");
+    let probe_topic = &unique("probe");
     let mut on_three: Vec<Usage> = Vec::new();
     for brokers in [3, 30] {
         let fake = FakeKafka::start(FakeKafkaOptions {
@@ -376,7 +388,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
             empty_topic,
             probe_topic,
         };
-        let runs = measure_nodes(&cluster, max_sessions(options.partitions), &options).await?;
+        let runs = measure_nodes(&cluster, max_sessions(options.partitions), options).await?;
         if on_three.is_empty() {
             on_three.extend(runs.iter().flat_map(|run| run.usages));
         }
@@ -385,6 +397,20 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
             let base = on_three[index];
             [usage.kib / base.kib, usage.cpu / base.cpu]
         });
+    }
+    Ok(())
+}
+
+pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
+    let runs = |part| options.part.is_empty() || options.part.contains(&part);
+    if runs(Part::Backlog) {
+        run_backlogs(kafka, &options).await?;
+    }
+    if runs(Part::Kafka) {
+        run_on_kafka(kafka, &options).await?;
+    }
+    if runs(Part::Brokers) {
+        run_on_kfake(&options).await?;
     }
     Ok(())
 }

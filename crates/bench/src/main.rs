@@ -1,6 +1,6 @@
 //! Runs the benchmarks of `docs/internals/benchmarks.md`, one for each subcommand.
 //!
-//! Each benchmark compares Sluice with a native Kafka client, or with another version of Sluice, on
+//! Most benchmarks compare Sluice with a native Kafka client, or with another version of Sluice, on
 //! the same broker in the same run. The two sides run in alternating rounds, so other load on the
 //! machine affects both. The ratio of the two sides in one round says more than the figure of one
 //! side.
@@ -16,16 +16,16 @@
 
 #![forbid(unsafe_code)]
 
+mod codecs;
 mod common;
 mod compare;
-mod drain;
 mod failover;
 mod forward;
 mod idle;
+mod interfaces;
 mod latency;
 mod load;
 mod partitions;
-mod produce;
 mod queue;
 mod replicated;
 mod stream;
@@ -51,15 +51,15 @@ enum Command {
 #[derive(Debug, Subcommand)]
 enum Benchmark {
     Replicated(replicated::Options),
+    Interfaces(interfaces::Options),
     Compare(compare::Options),
     Scaling(load::scaling::Options),
     Cost(load::cost::Options),
     Overload(load::overload::Options),
-    Drain(drain::Options),
     Latency(latency::Options),
     Idle(idle::Options),
     Partitions(partitions::Options),
-    Produce(produce::Options),
+    Codecs(codecs::Options),
     Failover(failover::Options),
     Forward(forward::Options),
     Queue(queue::Options),
@@ -85,11 +85,11 @@ async fn main() -> Result<(), Error> {
         Benchmark::Scaling(options) => load::scaling::run(kafka, options).await,
         Benchmark::Cost(options) => load::cost::run(kafka, options).await,
         Benchmark::Overload(options) => load::overload::run(kafka, options).await,
-        Benchmark::Drain(options) => drain::run(kafka, options).await,
+        Benchmark::Interfaces(options) => interfaces::run(kafka, options).await,
         Benchmark::Latency(options) => latency::run(kafka, options).await,
         Benchmark::Idle(options) => idle::run(kafka, options).await,
         Benchmark::Partitions(options) => partitions::run(kafka, options).await,
-        Benchmark::Produce(options) => produce::run(kafka, options).await,
+        Benchmark::Codecs(options) => codecs::run(kafka, options).await,
         Benchmark::Failover(options) => failover::run(kafka, options).await,
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Queue(options) => queue::run(kafka, options).await,

@@ -26,8 +26,6 @@ pub(crate) struct FilledTopic<'a> {
 pub(crate) struct ReadRun {
     /// The result, without the first records. For HTTP, the CPU time is that of the node.
     pub(crate) result: ReadTopicResult,
-    /// The CPU time of the HTTP client.
-    pub(crate) client_cpu_seconds: f64,
     /// The number of polls over HTTP, without the first one.
     pub(crate) polls: u64,
 }
@@ -127,7 +125,6 @@ impl<'a> FilledTopic<'a> {
         }));
         ReadRun {
             result: child.read_result().await,
-            client_cpu_seconds: 0.0,
             polls: 0,
         }
     }
@@ -148,7 +145,7 @@ impl<'a> FilledTopic<'a> {
             ..options
         };
         let mut poller = Poller::subscribe(node, &self.name, options).await;
-        let cost = || (CpuTime::of(node.pid()), CpuTime::of(std::process::id()));
+        let cost = || CpuTime::of(node.pid());
         let mut first = None;
         let mut records = 0;
         let mut polls = 0;
@@ -165,9 +162,9 @@ impl<'a> FilledTopic<'a> {
             // response does not count.
             first.get_or_insert_with(|| (Instant::now(), cost(), came));
         }
-        let (began, (node_before, client_before), of_first) = first.expect("there are records");
+        let (began, node_before, of_first) = first.expect("there are records");
         let seconds = began.elapsed().as_secs_f64();
-        let (node_after, client_after) = cost();
+        let node_after = cost();
         assert_eq!(records, self.records, "each record comes once");
         poller.delete_session().await;
         ReadRun {
@@ -177,7 +174,6 @@ impl<'a> FilledTopic<'a> {
                 records: records - of_first,
                 bytes,
             },
-            client_cpu_seconds: (client_after - client_before).seconds(),
             polls: polls - 1,
         }
     }

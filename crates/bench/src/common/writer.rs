@@ -47,8 +47,6 @@ pub(crate) struct ProduceResult {
     pub(crate) records_per_second: f64,
     /// The median duration of a request, from its first record to its last acknowledgement.
     pub(crate) p50_ms: f64,
-    /// The 99th percentile of the duration of a request.
-    pub(crate) p99_ms: f64,
     /// The CPU time of the writing process (the node or the native side) for a million records.
     pub(crate) cpu_seconds_per_million: f64,
 }
@@ -175,7 +173,6 @@ pub(crate) async fn run_writers<C>(
     ProduceResult {
         records_per_second: records / seconds,
         p50_ms: percentile(&latencies, 0.5),
-        p99_ms: percentile(&latencies, 0.99),
         cpu_seconds_per_million: cpu / records * 1e6,
     }
 }

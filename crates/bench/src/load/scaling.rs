@@ -18,9 +18,9 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// Measures the rate of one, three and five nodes behind a balancer. Needs root, for cgroups
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Runs only the cases whose names contain this text
+    /// Runs only the cases whose names contain this text. Can be repeated
     #[arg(long, default_value = "")]
-    only: String,
+    only: Vec<String>,
     /// The sizes of the clusters. The others are compared with the first
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3, 5])]
     nodes: Vec<usize>,
@@ -69,7 +69,7 @@ const SMALL_POLLS: Workload = Workload::Polls {
 
 const CASES: [Case; 8] = [
     Case {
-        name: "30 sessions, 10 records a poll",
+        name: "30 sessions, 10 records a poll, round robin",
         workload: SMALL_POLLS,
         clients: 30,
         balancing: Balancing::RoundRobin,
@@ -204,7 +204,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     let mut table = Table::new(headings.iter().map(String::as_str));
     for case in CASES
         .iter()
-        .filter(|case| case.name.contains(&options.only))
+        .filter(|case| options.only.iter().any(|text| case.name.contains(text)))
     {
         let mut rates = vec![Vec::new(); options.nodes.len()];
         let mut settling_seconds = vec![Vec::new(); options.nodes.len()];

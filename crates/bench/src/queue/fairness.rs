@@ -77,7 +77,7 @@ pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Erro
         "its wait in a new queue, s",
         "growth of the owner's RSS, MiB",
     ]);
-    for case in CASES.iter().filter(|it| it.name.contains(&options.only)) {
+    for case in CASES.iter().filter(|it| options.selects(it.name)) {
         // Memory that the nodes have used for an earlier case does not count.
         let nodes = MeasuredCluster::start(kafka).await?;
         let backlog = Backlog {

@@ -24,9 +24,10 @@ pub(crate) struct Options {
     /// The parts to run. The default is all parts
     #[arg(long, value_enum)]
     part: Vec<Part>,
-    /// In `speed`, `reading` and `fairness`, run only the cases whose names contain this text
+    /// In `speed`, `reading` and `fairness`, run only the cases whose names contain this text. Can be
+    /// repeated
     #[arg(long, default_value = "")]
-    only: String,
+    only: Vec<String>,
     /// The number of rounds. In each round, every side is measured once
     #[arg(long, env = "BENCH_ROUNDS", default_value_t = 3)]
     rounds: usize,
@@ -68,6 +69,10 @@ enum Part {
 }
 
 impl Options {
+    fn selects(&self, case: &str) -> bool {
+        self.only.iter().any(|text| case.contains(text))
+    }
+
     fn runs(&self, part: Part) -> bool {
         self.part.is_empty() || self.part.contains(&part)
     }

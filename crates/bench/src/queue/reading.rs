@@ -51,7 +51,7 @@ const CASES: [Case; 5] = [
 pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Error> {
     let nodes = MeasuredCluster::start(kafka).await?;
     let mut table = Table::new(["backlog", "bytes read for each delivered", "messages/s"]);
-    for case in CASES.iter().filter(|it| it.name.contains(&options.only)) {
+    for case in CASES.iter().filter(|it| options.selects(it.name)) {
         let Backlog {
             records,
             value_bytes,

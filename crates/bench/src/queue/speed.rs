@@ -178,7 +178,7 @@ pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Erro
         "through another node, x direct",
         "through another node, CPU µs",
     ]);
-    for case in CASES.iter().filter(|it| it.name.contains(&options.only)) {
+    for case in CASES.iter().filter(|it| options.selects(it.name)) {
         let backlog = Backlog {
             // The last workers get full batches too.
             records: case.messages + case.workers * case.batch,

@@ -35,10 +35,11 @@ pub(super) struct Clients {
 }
 
 /// Sends the request for a stream.
-pub(super) async fn request(url: &str, path: &str, accept: &str) -> TcpStream {
+async fn request(url: &str, path: &str) -> TcpStream {
     let connecting = TcpStream::connect(url.trim_start_matches("http://"));
     let mut socket = connecting.await.expect("`ulimit -n` allows the clients");
-    let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n\r\n");
+    let head =
+        format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
     let writing = socket.write_all(head.as_bytes());
     writing.await.expect("the server takes the request");
     socket
@@ -48,7 +49,7 @@ impl Clients {
     /// Returns when every stream has begun. `path` gets the number of the client.
     pub(super) async fn connect(url: &str, count: usize, path: impl Fn(usize) -> String) -> Self {
         let connect = async |number| {
-            let mut socket = request(url, &path(number), "text/event-stream").await;
+            let mut socket = request(url, &path(number)).await;
             let mut status = [0; 12];
             let reading = socket.read_exact(&mut status);
             reading.await.expect("the server responds");

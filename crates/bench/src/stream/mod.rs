@@ -11,11 +11,10 @@ use rdkafka::producer::{FutureProducer, FutureRecord};
 use reqwest::Method;
 use sluice_tests::cpu_time::{CpuTime, threads_and_memory};
 use sluice_tests::{ApiClient, Error, TestKafka, TestNode, TestServer, eventually, unique};
-use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until};
 
-use crate::common::{FilledTopic, PollOptions, Summary, Table, percentile};
-use clients::{Clients, request, timed_value};
+use crate::common::{Table, percentile};
+use clients::{Clients, timed_value};
 
 const NCHAN_MODULE: &str = "/usr/lib/nginx/modules/ngx_nchan_module.so";
 
@@ -43,12 +42,9 @@ pub(crate) struct Options {
     /// The largest number of clients. A tenth of them get 100 records a second
     #[arg(long, default_value_t = 10_000)]
     clients: usize,
-    /// The number of records of 1 KiB that one client reads to the end
-    #[arg(long, default_value_t = 400_000)]
-    records: u64,
-    /// Measures only that client
+    /// Also measures clients with a key each, and counts the fetch requests for a record
     #[arg(long)]
-    only_export: bool,
+    all: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -181,9 +177,6 @@ impl Work {
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    if options.only_export {
-        return read_to_end(kafka, options.records).await;
-    }
     assert!(
         Path::new(NCHAN_MODULE).exists(),
         "install nginx-light and libnginx-mod-nchan"
@@ -209,11 +202,14 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         table.row(work.on_sluice(kafka, || ()).await?);
         table.row(work.on_nchan().await);
     }
+    if !options.all {
+        println!("{table}");
+        return Ok(());
+    }
     for clients in [100, many] {
         table.row(work(clients, 5_000, true).on_sluice(kafka, || ()).await?);
     }
     println!("{table}");
-    read_to_end(kafka, options.records).await?;
 
     let logging = TestKafka::start().await;
     logging.log_requests().await?;
@@ -231,52 +227,4 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     }
     println!("{table}");
     Ok(())
-}
-
-/// Compares an export with the polls of `bench-compare`.
-async fn read_to_end(kafka: &TestKafka, records: u64) -> Result<(), Error> {
-    let topic = FilledTopic::create(kafka, 6, records, 1024).await?;
-    let node = TestNode::builder().kafka(kafka).try_start().await?;
-    let polls = PollOptions {
-        max_records: 10_000,
-        max_bytes: 64 << 20,
-        ..PollOptions::LONG_POLL
-    };
-    let path = format!(
-        "/api/topics/{}/stream?from=earliest&until=end&value_format=string",
-        topic.name()
-    );
-    let mut streamed = Vec::new();
-    let mut polled = Vec::new();
-    for _ in 0..5 {
-        let run = topic.read_over_http(&node, polls, false).await.result;
-        polled.push((run.records as f64, run.seconds, run.cpu_seconds));
-        let mut socket = request(&node.url(), &path, "application/x-ndjson").await;
-        let mut buffer = vec![0; 1 << 20];
-        let mut tail = Vec::new();
-        let mut began = None;
-        let mut bytes = 0;
-        while !tail.ends_with(b"\r\n0\r\n\r\n") {
-            let length = socket.read(&mut buffer).await.expect("the stream holds");
-            assert!(length > 0, "the export is complete");
-            bytes += length as u64;
-            tail.extend_from_slice(&buffer[length.saturating_sub(8)..length]);
-            // As with polls, the time until the first records does not count.
-            let now = || (Instant::now(), CpuTime::of(node.pid()));
-            began = began.or_else(|| (bytes > 1024).then(now));
-        }
-        assert!(bytes > records * 1024, "all records have come");
-        let (began, cpu) = began.expect("there are records");
-        let cpu = (CpuTime::of(node.pid()) - cpu).seconds();
-        streamed.push((records as f64, began.elapsed().as_secs_f64(), cpu));
-    }
-    let title = "one client reads records of 1 KiB";
-    let mut table = Table::new([title, "records/s", "CPU µs a record"]);
-    for (side, runs) in [("stream", streamed), ("polls", polled)] {
-        let rates = Summary::of(runs.iter().map(|(count, time, _)| count / time));
-        let micros = Summary::of(runs.iter().map(|(count, _, cpu)| 1e6 * cpu / count));
-        table.row([side.into(), format!("{rates:.0}"), format!("{micros:.1}")]);
-    }
-    println!("{table}");
-    topic.delete().await
 }

@@ -1,5 +1,6 @@
 //! Measures how much each codec shrinks orders in JSON, and how much CPU time the node needs.
 
+use clap::Args;
 use fastrand::Rng;
 use serde_json::{Value, json};
 use sluice_tests::cpu_time::CpuTime;
@@ -11,6 +12,14 @@ use crate::common::{KeepAliveConnection, Summary, Table, turns};
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 const REQUESTS: usize = 2_000;
 const RECORDS_PER_REQUEST: usize = 100;
+
+/// Measures the compression ratio and the CPU time of each codec, on orders in JSON
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// The number of rounds. In each round, every codec is measured once
+    #[arg(long, env = "BENCH_ROUNDS", default_value_t = 3)]
+    rounds: usize,
+}
 
 /// The average cost of a record in one round.
 #[derive(Debug, Clone, Copy)]
@@ -76,12 +85,12 @@ fn median_bytes(costs: &[RecordCost]) -> f64 {
     Summary::of(costs.iter().map(|cost| cost.stored_bytes)).median
 }
 
-pub(super) async fn measure(kafka: &TestKafka, rounds: usize) -> Result<Table, Error> {
+pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
     let node = TestNode::builder().kafka(kafka).start().await;
     let mut rng = Rng::with_seed(0);
     let bodies: Vec<String> = (0..REQUESTS).map(|_| random_body(&mut rng)).collect();
     let mut costs: Vec<Vec<RecordCost>> = vec![Vec::new(); CODECS.len()];
-    for (_, codec) in turns(rounds, CODECS.len()) {
+    for (_, codec) in turns(options.rounds, CODECS.len()) {
         costs[codec].push(write(kafka, &node, CODECS[codec], &bodies).await?);
     }
 
@@ -97,5 +106,6 @@ pub(super) async fn measure(kafka: &TestKafka, rounds: usize) -> Result<Table, E
             format!("{cpu_micros:.1}"),
         ]);
     }
-    Ok(table)
+    println!("{table}");
+    Ok(())
 }

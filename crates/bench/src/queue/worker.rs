@@ -19,7 +19,7 @@ pub(crate) trait Worker {
 }
 
 /// Lets workers take `count` messages together.
-pub(super) async fn take_messages(workers: &mut [impl Worker], count: usize) {
+pub(crate) async fn take_messages(workers: &mut [impl Worker], count: usize) {
     let taken = Cell::new(0);
     let working = workers.iter_mut().map(async |worker| {
         while taken.get() < count {

@@ -177,8 +177,8 @@ console: ### test the console in Chromium
 logins: $(TOOLS)/clients ### test Kafka's logins in all clients
 	$(TOOLS)/clients/bin/python tests/checks/check-logins $(ARGS)
 
-# Run the programs of the README, and examples/shop with its page (Debian: chromium).
-readme: $(TOOLS)/clients ### run the programs of the README, and the shop
+# Run the commands of the README, the worker of the quick start, and examples/shop with its page (Debian: chromium).
+readme: $(TOOLS)/clients ### run the README's commands, and the shop
 	$(TOOLS)/clients/bin/python tests/checks/check-readme $(ARGS)
 
 pictures: ## as console and readme, and replace their pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)

@@ -50,7 +50,7 @@ section! {
         /// unfinished messages, and 1/4 for the requests of push.
         pub queue_bytes: u64 = budget("2MiB", "1/16 of memory_bytes"),
         /// The memory of each process that [compiles schemas and checks
-        /// records](../guides/schemas.md#limits).
+        /// records](../guides/topics.md#limits).
         pub schema_bytes: u64 = budget("16MiB", "1/32 of memory_bytes, from 64MiB to 128MiB"),
     }
 }

@@ -138,7 +138,7 @@ async fn the_first_command_of_the_quick_start_shows_records() {
 
 #[tokio::test]
 async fn the_one_call_guide_works_as_it_is_printed() {
-    let (commands, responses) = run_section("docs/guides/one-call.md", "## The four calls").await;
+    let (commands, responses) = run_section("docs/guides/produce.md", "## The one-call API").await;
     let [topics, written, read, newest] = &responses[..] else {
         panic!("the page has other steps than this test: {commands:#?}");
     };

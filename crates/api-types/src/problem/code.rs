@@ -171,7 +171,7 @@ codes! {
             action: "Correct the request as `detail` says.",
         }
         SchemaMismatch = "schema_mismatch", 422, "A value does not fit its schema", Client, Refused {
-            cause: "A key or value does not match its [schema](../guides/schemas.md), or the subject that its topic requires.",
+            cause: "A key or value does not match its [schema](../guides/topics.md#schemas), or the subject that its topic requires.",
             action: "Correct it at the position that `detail` gives.",
         }
         InvalidRecord = "invalid_record", 422, "A record is invalid", Client, Refused {
@@ -248,7 +248,7 @@ codes! {
             action: "Seek to an offset in the range.",
         }
         OutOfSequence = "out_of_sequence", 409, "Not the next sequence number", Client, Refused {
-            cause: "The `sequence` of a [transaction](../guides/transactions.md) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
+            cause: "The `sequence` of a [transaction](../guides/produce.md#transactions) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
             action: "Continue after that number. Give each process its own writer, and send its transactions one at a time.",
         }
         SessionNotTransactional = "session_not_transactional", 409, "The session cannot use transactions", Client, Refused {
@@ -361,7 +361,7 @@ codes! {
         }
         ConsumerGroupExists = "consumer_group_exists", 409, "A consumer group has this name", Client, Refused {
             cause: "A consumer group, a Streams application, a share group or a Connect cluster has the name of the new queue.",
-            action: "To [take a consumer group over](../guides/move-to-a-queue.md), stop its consumers and name it in `start`. Otherwise choose another name.",
+            action: "To [take a consumer group over](../guides/repair-a-queue.md#move-a-consumer-to-a-queue), stop its consumers and name it in `start`. Otherwise choose another name.",
         }
         DeliveryLogUnusable = "delivery_log_unusable", 503, "The queue cannot be opened", Node, No, retry_after 5 {
             cause: "The queue's [delivery log](../operate/monitor.md#queues) is missing or damaged, belongs to another cluster, or has a setting that Sluice cannot correct. `detail` says which.",
@@ -451,7 +451,7 @@ codes! {
         }
         OutcomeUnknown = "outcome_unknown", 504, "The outcome is unknown", Kafka, Unknown {
             cause: "The deadline passed or a node was lost while the request was in progress. It may have been applied, or may still be. For a produce request, this concerns the records whose entry in `offsets` has this code.",
-            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it is a [transaction](../guides/transactions.md) with a `writer` or a `cursor`.",
+            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it is a [transaction](../guides/produce.md#transactions) with a `writer` or a `cursor`.",
             action: "Repeat the request, or check its effect.",
         }
         KafkaFeatureMissing = "kafka_feature_missing", 501, "Kafka lacks a feature", Kafka, Refused {

@@ -22,7 +22,7 @@ Each `key_format` and `value_format` is one of the [record formats](record-forma
 read accept `auto`.
 
 With enforced access rules, the client port also serves the admin port's requests for alerts, events, \
-sessions, groups and workers, [limited to the caller's rights](../operate/console.md#for-teams).
+sessions, groups and workers, [limited to the caller's rights](../operate/teams.md#what-a-team-cannot-see).
 ";
 
 const COMMON_HEADERS: [&str; 3] = ["x-request-id", "x-request-timeout-ms", "traceparent"];

@@ -11,7 +11,7 @@ use crate::section::section;
 use crate::value::{duration, text};
 
 section! {
-    /// The [audit log](../operate/audit.md): who did what, from where, and whether it was allowed.
+    /// The [audit log](../operate/security.md#audit-log): who did what, from where, and whether it was allowed.
     ["audit"]
     pub struct AuditSettings {
         /// Where the audit log is written. Without it, there is none.

@@ -69,7 +69,7 @@ section! {
         /// The number of Raft log entries between two snapshots.
         pub snapshot_every: u64 = number(50..=1_000_000).default(5000),
         /// The highest protocol version that the node offers. Set it before an
-        /// [upgrade](../operate/upgrade.md) to keep a rollback possible.
+        /// [upgrade](../operate/install.md#upgrade) to keep a rollback possible.
         pub max_protocol_version: Option<u32> = number(1..=1_000).optional(1),
     }
 }

@@ -13,7 +13,7 @@ use crate::value::{number, size};
 const PROGRAM_BYTES: u64 = 64 << 20;
 
 section! {
-    /// The limits of one node. With access control, [principals share them](../operate/roles.md).
+    /// The limits of one node. With access control, [principals share them](../operate/teams.md#limits).
     ["limits"]
     pub struct LimitSettings {
         /// The memory that the node may use. Set it to the limit of its container. The other

@@ -6,7 +6,7 @@ use crate::section::{SectionDefinition, SectionParser, section};
 use crate::value::{file, one_of};
 
 section! {
-    /// [TLS](../operate/tls.md) on the port for clients. Changed files are reloaded within 10 s.
+    /// [TLS](../operate/security.md#tls) on the port for clients. Changed files are reloaded within 10 s.
     ["http.tls"]
     pub(crate) struct PortKeys {
         /// The certificate chain, in PEM format.
@@ -28,7 +28,7 @@ pub(crate) const ADMIN_TLS: SectionDefinition = SectionDefinition {
 };
 
 section! {
-    /// Mutual [TLS](../operate/tls.md) between the nodes.
+    /// Mutual [TLS](../operate/security.md#tls) between the nodes.
     ["cluster.tls"]
     pub(crate) struct ClusterKeys {
         /// The certificate chain, in PEM format.

@@ -1,4 +1,4 @@
-//! Upgrades a cluster from one version of Sluice to another, as `docs/operate/upgrade.md` says,
+//! Upgrades a cluster from one version of Sluice to another, as `docs/operate/install.md` says,
 //! while sessions, a queue and a writer work under access rules. No record and no job may be lost.
 //!
 //! The nodes run the binary that `SLUICE_TEST_NODE` names. This is a link that points to one

@@ -257,17 +257,18 @@ async fn kafka_s_own_variable_is_enough() {
 
 #[tokio::test]
 async fn the_settings_for_managed_kafka_pass_the_check_and_other_mechanisms_do_not() {
-    let page = include_str!("../../../docs/operate/managed-kafka.md");
+    let page = include_str!("../../../docs/operate/kafka.md");
     let blocks = page.split("```toml\n").skip(1);
-    let blocks = Vec::from_iter(blocks.filter_map(|block| block.split("```").next()));
-    assert_eq!(blocks.len(), 5);
+    let blocks = blocks.filter_map(|block| block.split("```").next());
+    let blocks = Vec::from_iter(blocks.filter(|block| block.starts_with("[kafka]")));
+    assert_eq!(blocks.len(), 4);
     let check = async |config: &str| run_config_check(config, |node| node).await;
     for block in &blocks {
         let (code, printed) = check(block).await;
         assert_eq!(code, Some(0), "{block}{printed}");
     }
     for mechanism in ["GSSAPI", "AWS_MSK_IAM"] {
-        let (code, printed) = check(&blocks[1].replace("PLAIN", mechanism)).await;
+        let (code, printed) = check(&blocks[2].replace("PLAIN", mechanism)).await;
         assert_eq!(code, Some(64), "{printed}");
         assert!(
             printed.contains("kafka.properties.sasl.mechanisms"),

@@ -1,4 +1,4 @@
-//! Tests each feature on the lowest version of Kafka that `docs/operate/kafka.md` names for it.
+//! Tests each feature on the lowest version of Kafka that `docs/operate/install.md` names.
 
 use std::time::Duration;
 

@@ -88,11 +88,11 @@ codes! {
         }
         Unauthorized = "unauthorized", 401, "No valid credential", Client, Refused {
             cause: "The credential is missing, unknown or expired, or the request has several different ones.",
-            action: "Send a valid [credential](../operate/credentials.md). The node logs the reason at the level `debug`.",
+            action: "Send a valid [credential](../operate/security.md). The node logs the reason at the level `debug`.",
         }
         AccessDenied = "access_denied", 403, "Not allowed", Client, Refused {
             cause: "The access rules do not allow the request. `principal` names the sender, and `missing` lists the rights that it lacks. A session ends when its principal loses a right that it needs.",
-            action: "Add the rights to a [role](../operate/roles.md) of the principal, and subscribe again if the session has ended.",
+            action: "Add the rights to a [role](../operate/teams.md#roles) of the principal, and subscribe again if the session has ended.",
         }
         OriginNotAllowed = "origin_not_allowed", 403, "Page not allowed", Client, Refused {
             cause: "A web page of another origin sent the request.",
@@ -108,11 +108,11 @@ codes! {
         }
         TopicManagementDisabled = "topic_management_disabled", 403, "Topics cannot be changed", Client, Refused {
             cause: "Topics cannot be created, changed or deleted without access rules, or if their name begins with `__`.",
-            action: "Give a [role](../operate/roles.md) the right `manage_topics`, or set `access.anyone_manages_topics`.",
+            action: "Give a [role](../operate/teams.md#roles) the right `manage_topics`, or set `access.anyone_manages_topics`.",
         }
         TopicChangeNotAllowed = "topic_change_not_allowed", 403, "Outside the bounds of your roles", Client, Refused {
             cause: "The principal may manage the topic, but not give it these partitions, replicas or settings. Nothing changed.",
-            action: "Correct the request as `detail` says, or widen the [bounds](../operate/roles.md#bounds-for-topics) of a role.",
+            action: "Correct the request as `detail` says, or widen the [bounds](../operate/teams.md#bounds-for-topics) of a role.",
         }
         RouteNotFound = "route_not_found", 404, "No such path", Client, Refused {
             cause: "This port has no such path. Metrics and the lists of sessions and nodes are on the admin port.",
@@ -189,9 +189,9 @@ codes! {
         }
     }
 
-    "Limits\n\n`limit_name` names the limit that was reached, and `limit` may have its value. With access control, a principal reaches most limits earlier, at [its share](../operate/roles.md). A refused receive request may still have applied its `ack`." {
+    "Limits\n\n`limit_name` names the limit that was reached, and `limit` may have its value. With access control, a principal reaches most limits earlier, at [its share](../operate/teams.md#limits). A refused receive request may still have applied its `ack`." {
         NodeBusy = "node_busy", 429, "The node is busy", Node, No, retry_after 1 {
-            cause: "The node, or the owner of the session or queue, gets [more requests than it can serve](../operate/overload.md). No record was written or delivered. A poll of a session has still renewed it and made its commit, and a receive has `ack_results` for its `ack`.",
+            cause: "The node, or the owner of the session or queue, gets [more requests than it can serve](../operate/sizing.md#overload). No record was written or delivered. A poll of a session has still renewed it and made its commit, and a receive has `ack_results` for its `ack`.",
             action: "Retry after `Retry-After` plus a random time. If the error recurs, send fewer and larger requests, or add CPU or nodes.",
         }
         Overloaded = "overloaded", 429, "The node is overloaded", Node, No, retry_after 1 {
@@ -216,11 +216,11 @@ codes! {
         }
         SessionLimitReached = "session_limit_reached", 429, "The principal has all its sessions", Client, No, retry_after 5 {
             cause: "The `principal` has as many sessions as its role allows.",
-            action: "Delete unused sessions, or raise the limit of the [role](../operate/roles.md#limits).",
+            action: "Delete unused sessions, or raise the limit of the [role](../operate/teams.md#limits).",
         }
         RateLimited = "rate_limited", 429, "Too many requests", Client, No, retry_after 1 {
-            cause: "Too many Kafka logins have failed, or the `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/roles.md#limits).",
-            action: "Slow down, or raise the limit of the [role](../operate/roles.md).",
+            cause: "Too many Kafka logins have failed, or the `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/teams.md#limits).",
+            action: "Slow down, or raise the limit of the [role](../operate/teams.md#limits).",
         }
     }
 
@@ -274,7 +274,7 @@ codes! {
         }
         UpgradeInProgress = "upgrade_in_progress", 503, "Not all nodes are upgraded", Node, No, retry_after 5 {
             cause: "The request needs a feature that not all nodes support yet.",
-            action: "[Finish the upgrade](../operate/upgrade.md), start or remove dead nodes, and unset `cluster.max_protocol_version`.",
+            action: "[Finish the upgrade](../operate/install.md#upgrade), start or remove dead nodes, and unset `cluster.max_protocol_version`.",
         }
         VolumeNearlyFull = "volume_nearly_full", 503, "The volume is nearly full", Node, No, retry_after 5 {
             cause: "Only from `/readyz`: the volume of `cluster.data_dir` has `free_bytes` left, and needs `needed_bytes`.",
@@ -456,7 +456,7 @@ codes! {
         }
         KafkaFeatureMissing = "kafka_feature_missing", 501, "Kafka lacks a feature", Kafka, Refused {
             cause: "The brokers do not offer idempotent producers or transactions.",
-            action: "[`sluice kafka check`](../operate/compatibility.md) lists what works with them.",
+            action: "[`sluice kafka check`](../operate/kafka.md#check-your-kafka) lists what works with them.",
         }
         UnsupportedByDevBroker = "unsupported_by_dev_broker", 501, "The embedded broker cannot do this", Kafka, Refused {
             cause: "The embedded broker of `sluice dev` lacks transactions, seeking by timestamp and some other features.",

@@ -1,5 +1,4 @@
 //! A session is an actor that runs one Kafka consumer for an HTTP client.
-//! `docs/internals/sessions.md` explains the design.
 //!
 //! ```text
 //!   requests (mailbox)     Kafka's events     timers     results of background work
@@ -19,6 +18,18 @@
 //!
 //! Only `actor` knows actix. Every other module is a part that takes an event and returns what
 //! should happen, or a future with a plain result. The actor connects the parts.
+//!
+//! Every timer is a variant of `Timer`, and the result of every operation a variant of `Outcome`, so
+//! two `match` statements list all that can happen later. One response is in flight at a time: the next
+//! poll waits for its outcome, unless its cursor shows whether the client has it.
+//!
+//! # A change of topics
+//! With `cooperative-sticky`, this is an operation of the running actor. Any other change of a
+//! session's settings opens it again, with its positions.
+//!
+//! The members of a group change together. One that added a topic alone would get all of its
+//! partitions, and lose older ones in return. So all nodes look for topics at the same times of the
+//! wall clock, and subscribe a second later.
 
 mod access_check;
 mod actor;

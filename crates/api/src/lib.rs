@@ -36,8 +36,6 @@
 mod admin;
 mod console;
 mod docs;
-#[cfg(test)]
-mod docs_page;
 mod gaps;
 #[cfg(test)]
 mod generator_tests;

@@ -16,7 +16,7 @@ use crate::{Call, Payload, TimeLimit};
 /// [`route`](crate::route()) has it run there.
 ///
 /// Arguments and output travel as JSON, and the two nodes can run different releases. Read "Change a
-/// message" in `docs/internals/transport.md` before you change them, or a type in them.
+/// message" in `docs/internals/architecture.md` before you change them, or a type in them.
 pub trait OwnerCall: Serialize + DeserializeOwned + 'static {
     /// The name by which the owner finds the call. Operators see its last segment.
     const NAME: &'static str;

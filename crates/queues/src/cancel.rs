@@ -1,4 +1,8 @@
 //! Cancels the messages that a selector selects.
+//!
+//! A cancel visits the places in the order in which messages move: unread records, memory, pages, and
+//! then what has left a page meanwhile. It can thus take many requests beside live work, and miss
+//! nothing.
 
 use std::collections::BTreeSet;
 use std::mem;

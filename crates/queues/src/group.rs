@@ -4,6 +4,10 @@
 //! member, Kafka refuses the queue's commits. If it has fixed partitions, only its own commits show it, so
 //! the queue reads the group's offsets before it overwrites them. A foreign offset is the only evidence of
 //! what the consumer has processed. The queue never lowers it, and logs it for a later handover.
+//!
+//! A deleted queue leaves its mark in its group, as the metadata of a commit of the offset -1.
+//! Consumers and lag tools see no offset there. Unlike an entry in the registry, the mark survives a
+//! node without a volume, and Kafka expires it.
 
 use std::fmt;
 use std::time::Duration;

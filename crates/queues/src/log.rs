@@ -8,6 +8,9 @@
 //! only if it has the epoch of the last claim and the next sequence number, so late and repeated
 //! writes are void. An owner confirms nothing before it knows that its chunk counts: because it has
 //! landed right after the previous one, or because no claim lies between the two.
+//!
+//! If it confirmed earlier, its successor could give a key to a second worker. Concurrent requests share
+//! one write. After a snapshot, the owner deletes the records before it.
 
 use std::time::Duration;
 

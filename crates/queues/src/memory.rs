@@ -1,4 +1,18 @@
 //! Divides the memory for queues among the queues of a node.
+//!
+//! Three eighths of `limits.queue_bytes` hold their state, and one queue can use at most half of what
+//! the others leave free. Reading ahead always leaves a quarter of that memory free, so idle queues
+//! with a backlog cannot keep another one from delivering.
+//!
+//! | state | bytes each |
+//! |---|---:|
+//! | a waiting message | 5 |
+//! | in key order, the first waiting message of a key | 23 |
+//! | a key with blocked messages; a tenant in a partition | 380 |
+//! | a message that is in flight or failing | 450 |
+//! | a delayed message, if there are many | 11 to 16 |
+//! | without tenants, a message with a long backoff, if there are many | the same, and 17 more in key order |
+//! | a message that was cancelled, redriven or discarded before older ones | at most 2 |
 
 use serde::{Deserialize, Serialize};
 use sluice_runtime::{Budget, Reservation, fair_share};

@@ -1,4 +1,8 @@
 //! Reads partitions for operators, a bounded part in each request.
+//!
+//! A search fetches consecutive partitions together, as many as are expected to fit into one fetch of
+//! 2 MiB. Its round trips thus depend on the number of records, and its cursor is still one position.
+//! Searches have a Kafka consumer of their own, so the loads for workers do not wait behind them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

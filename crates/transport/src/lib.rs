@@ -17,6 +17,29 @@
 //! - A body above [`MAX_INLINE_BYTES`] stays with its sender until the receiver asks for it, so the
 //!   receiver can reserve memory first. A body that nobody reads delays no other call.
 //! - A response counts as delivered only after [`DeliveryAck::ack`].
+//!
+//! # Failures
+//! - A connection that breaks ends its calls on both nodes. Delivery acknowledgements that may not have
+//!   arrived are sent again on another connection, and the owner waits up to 7 s for them.
+//! - The cancellation of a call also goes in front of the next call, and the owner remembers the last
+//!   65,536 that came before their call.
+//! - If Raft messages get no response for 200 ms, further ones use a second connection. This prevents
+//!   an election.
+//! - A ping is sent every 500 ms. If it is 1 s late, new calls use another connection. After 5 s of
+//!   silence, the connection is closed.
+//! - With TLS, a connection is replaced after an hour, or when its certificate expires. Its open calls
+//!   continue.
+//! - A node that stops refuses new calls as not sent, and gives the open ones 2 s.
+//!
+//! # Why not HTTP/2 or gRPC
+//! The framing is that of tokio-util's length-delimited codec. The libraries that do more would not
+//! remove the hard parts:
+//!
+//! - A delivery acknowledgement comes after the response, and must outlive its connection. Neither h2,
+//!   tonic nor tarpc has such a message.
+//! - With HTTP/2, responses that wait for memory use up the connection's window (RFC 9113, section
+//!   5.2), unless that window is too large to bound anything. Here they stay with the owner.
+//! - tarpc sends each message as one frame, so a large response delays all others.
 
 #![forbid(unsafe_code)]
 

@@ -88,7 +88,7 @@ explanation. All errors are reported together, one sentence each.
 {{- end -}}
 {{- end -}}
 
-{{- /* Minimum and maximum, as in docs/reference/configuration.md. */ -}}
+{{- /* Minimum and maximum, as `sluice config reference` prints them. */ -}}
 {{- $bounds := dict
   "http.keep_alive" (list "1s" "1h")
   "http.header_timeout" (list "1s" "5min")

@@ -3,8 +3,6 @@
 
 mod access;
 mod dev;
-#[cfg(test)]
-mod docs_page;
 mod kafka;
 mod recover;
 mod registry;

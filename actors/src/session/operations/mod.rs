@@ -10,6 +10,9 @@
 //!
 //! Rebalances run before client requests. A client request waits until the session has its
 //! partitions, at most until the request's deadline. Each op has a file here.
+//!
+//! A rebalance waits 3 s for a client's operation. That is then cancelled. If it was writing to the
+//! registry, nobody knows the result, so the session is restarted.
 
 pub(super) mod assignment;
 pub(super) mod commit;

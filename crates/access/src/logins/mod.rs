@@ -13,6 +13,22 @@
 //!   attempts.rs   limits the logins that Kafka has not accepted before
 //!   users.rs      the credentials of each user's Kafka clients; seals them for other nodes
 //! ```
+//!
+//! The principal is `kafka/NAME`. Kafka does not tell a client its principal, so all credentials with
+//! one name must be the same user for Kafka. Credentials are only in memory, for 65 minutes after the
+//! last request. The owner of a session trusts the entry node's check.
+//!
+//! # What does not run as the user
+//! | feature | runs as | what protects it |
+//! |---|---|---|
+//! | sessions, writes, streams, newest records, `POST /consume` | the user | Nothing is shared between users. A session asks for its topics' ACLs every 30 s, because it fetches ahead. |
+//! | any request that names a group or a queue | | Kafka is asked for `Describe` on the group, and for `Read` before a session is created, every 20 s. |
+//! | queues | the node | Kafka is asked for the user's ACLs on the group and the topics, every 5 s for a worker. |
+//! | lag, backlog and alerts of groups | the node | Each request asks whether the user may describe the group and its topics. |
+//! | lists of sessions, events and workers | the node | A user sees its own, the sessions whose group and topics it may read, and the events of queues that it may describe. |
+//! | ending a dead node's transactions | the node | Without its ACL, Kafka ends them at their timeout. |
+//! | push, tickets | | Refused: nothing could check the login later. |
+//! | the schema API | | Needs a role: Kafka's ACLs do not cover the registry. |
 
 mod attempts;
 mod login;

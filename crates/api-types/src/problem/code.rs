@@ -35,12 +35,13 @@ pub type Entry = (Code, [&'static str; 3]);
 
 /// Declares codes, in the sections of their page. A code has its name, status, title, [`Origin`]
 /// and [`Applied`], the seconds for `Retry-After` if its status is 429 or 503, and its
-/// documentation. It needs `retry` if the request may have been applied.
+/// documentation. It needs `retry` if the request may have been applied, and `action` unless that
+/// follows from the cause and the status.
 macro_rules! codes {
     ($($section:literal {$(
         $code:ident = $name:literal, $status:literal, $title:literal, $origin:ident, $applied:ident
         $(, retry_after $seconds:literal)?
-        { cause: $cause:literal, $(retry: $retry:literal,)? action: $action:literal, }
+        { cause: $cause:literal, $(retry: $retry:literal,)? $(action: $action:literal,)? }
     )*})*) => {
         /// The kind of error in an error response. A code never changes its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,7 +71,7 @@ macro_rules! codes {
 
         /// The headings of docs/reference/errors.md, each with its codes.
         pub const SECTIONS: &[(&str, &[Entry])] =
-            &[$(($section, &[$((Code::$code, [$cause, concat!($($retry)?), $action]),)*]),)*];
+            &[$(($section, &[$((Code::$code, [$cause, concat!($($retry)?), concat!($($action)?)]),)*]),)*];
     };
 }
 
@@ -84,7 +85,6 @@ codes! {
     "The request" {
         MalformedJson = "malformed_json", 400, "The body is not JSON", Client, Refused {
             cause: "The body is incomplete or not JSON, or does not match its `Content-Encoding` or charset. `detail` gives the position.",
-            action: "Correct the body.",
         }
         Unauthorized = "unauthorized", 401, "No valid credential", Client, Refused {
             cause: "The credential is missing, unknown or expired, or the request has several different ones.",
@@ -116,11 +116,10 @@ codes! {
         }
         RouteNotFound = "route_not_found", 404, "No such path", Client, Refused {
             cause: "This port has no such path. Metrics and the lists of sessions and nodes are on the admin port.",
-            action: "Compare the path with the [list of requests](requests.md).",
+            action: "Compare the path with the [index of requests](http-api.md#index-of-requests).",
         }
         UnknownSchema = "unknown_schema", 404, "No such schema", Client, Refused {
             cause: "The schema registry does not have what `GET /api/schemas` asks for.",
-            action: "Correct `schema` or `version`.",
         }
         MethodNotAllowed = "method_not_allowed", 405, "Method not allowed", Client, Refused {
             cause: "The path does not support this method.",
@@ -132,7 +131,6 @@ codes! {
         }
         RequestTimeout = "request_timeout", 408, "The request arrived too slowly", Client, No {
             cause: "The body did not arrive before the request's deadline.",
-            action: "Retry.",
         }
         BodyTooLarge = "body_too_large", 413, "The body is too large", Client, Refused {
             cause: "The body, or what it expands to, is larger than `limit` bytes. The usual limit is `limits.body_bytes` for writes, and 1 MiB for other requests.",
@@ -140,7 +138,6 @@ codes! {
         }
         RecordTooLarge = "record_too_large", 413, "A record is too large", Client, Refused {
             cause: "A record exceeds `limits.record_bytes` (then `limit` has the value) or the topic's `max.message.bytes`.",
-            action: "Send a smaller record, or raise the limit.",
         }
         UnsupportedMediaType = "unsupported_media_type", 415, "Unsupported media type", Client, Refused {
             cause: "The body is not `application/json`, has an unknown charset or `Content-Encoding`, or is compressed although it writes no records.",
@@ -164,19 +161,15 @@ codes! {
         }
         SchemaRefused = "schema_refused", 422, "The schema is refused", Client, Refused {
             cause: "The schema is invalid, exceeds a limit, or is incompatible with earlier versions of its `subject`. Nothing was written.",
-            action: "Correct it as `detail` says, or use another subject.",
         }
         TopicRefused = "topic_refused", 422, "Kafka refuses the topic", Client, Refused {
             cause: "Kafka refuses to create, change or delete the topic.",
-            action: "Correct the request as `detail` says.",
         }
         SchemaMismatch = "schema_mismatch", 422, "A value does not fit its schema", Client, Refused {
             cause: "A key or value does not match its [schema](../guides/topics.md#schemas), or the subject that its topic requires.",
-            action: "Correct it at the position that `detail` gives.",
         }
         InvalidRecord = "invalid_record", 422, "A record is invalid", Client, Refused {
             cause: "A record has neither key nor value, does not fit its format, or is rejected by Kafka, for example because it has no key in a compacted topic.",
-            action: "Correct it as `detail` says.",
         }
         InvalidBase64 = "invalid_base64", 422, "Not base64", Client, Refused {
             cause: "A key or value that must be base64 is not.",
@@ -192,11 +185,11 @@ codes! {
     "Limits\n\n`limit_name` names the limit that was reached, and `limit` may have its value. With access control, a principal reaches most limits earlier, at [its share](../operate/teams.md#limits). A refused receive request may still have applied its `ack`." {
         NodeBusy = "node_busy", 429, "The node is busy", Node, No, retry_after 1 {
             cause: "The node, or the owner of the session or queue, gets [more requests than it can serve](../operate/sizing.md#overload). No record was written or delivered. A poll of a session has still renewed it and made its commit, and a receive has `ack_results` for its `ack`.",
-            action: "Retry after `Retry-After` plus a random time. If the error recurs, send fewer and larger requests, or add CPU or nodes.",
+            action: "Retry after `Retry-After` plus a random time.",
         }
         Overloaded = "overloaded", 429, "The node is overloaded", Node, No, retry_after 1 {
             cause: "The node has too much work in progress.",
-            action: "Retry, on another node if possible. If the error recurs while Kafka is healthy, lower the concurrency, raise the limit, or add nodes.",
+            action: "Retry, on another node if possible. If the error recurs, see the [runbook](../operate/runbook.md#overloaded).",
         }
         TooManyUnacknowledged = "too_many_unacknowledged", 429, "Too much is not acknowledged", Node, No, retry_after 1 {
             cause: "Clients have received too many messages without finishing them.",
@@ -212,14 +205,13 @@ codes! {
         }
         TooManyQueues = "too_many_queues", 429, "Too many queues", Node, No, retry_after 5 {
             cause: "No more queues can be created. A cluster can have 1,000.",
-            action: "Delete unused queues.",
         }
         SessionLimitReached = "session_limit_reached", 429, "The principal has all its sessions", Client, No, retry_after 5 {
             cause: "The `principal` has as many sessions as its role allows.",
             action: "Delete unused sessions, or raise the limit of the [role](../operate/teams.md#limits).",
         }
         RateLimited = "rate_limited", 429, "Too many requests", Client, No, retry_after 1 {
-            cause: "Too many Kafka logins have failed, or the `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](../operate/teams.md#limits).",
+            cause: "Too many Kafka logins have failed, or the `principal` has exceeded a rate limit of its role. `limit` is the rate for the whole cluster. As with `node_busy`, a poll has still renewed its session and made its commit, and a receive has `ack_results` for its `ack`, [unless there are very many of them](limits.md#teams).",
             action: "Slow down, or raise the limit of the [role](../operate/teams.md#limits).",
         }
     }
@@ -231,7 +223,6 @@ codes! {
         }
         ConsumerExists = "consumer_exists", 409, "The consumer id is taken", Client, Refused {
             cause: "A session with this `consumer_id` belongs to another group.",
-            action: "Delete that session, or choose another id.",
         }
         Superseded = "superseded", 409, "A newer request took over", Client, No {
             cause: "A newer poll or subscribe of the same session replaced this poll. No record is lost.",
@@ -245,7 +236,6 @@ codes! {
         }
         OffsetOutOfRange = "offset_out_of_range", 409, "Offset out of range", Client, Refused {
             cause: "With `auto_offset_reset` set to `none`, a partition has no valid position, for example because of retention. The response has `topic`, `partition`, `position` and the valid `range`.",
-            action: "Seek to an offset in the range.",
         }
         OutOfSequence = "out_of_sequence", 409, "Not the next sequence number", Client, Refused {
             cause: "The `sequence` of a [transaction](../guides/produce.md#transactions) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
@@ -266,11 +256,10 @@ codes! {
         }
         OwnerUnavailable = "owner_unavailable", 503, "The owner is unavailable now", Node, No, retry_after 1 {
             cause: "The session is moving or reopening, or the node that must handle the request cannot be reached.",
-            action: "Retry.",
         }
         NoQuorum = "no_quorum", 503, "The cluster has no quorum", Node, CutOff, retry_after 1 {
-            cause: "The node cannot reach a majority of its cluster, or has not joined it yet. Sessions and queues cannot be created, and manually assigned sessions stop. The node's subscribed sessions keep working, and so do queues whose owner runs.",
-            action: "Retry on another node, and start the missing nodes. If their volumes are lost, [recover the cluster](../operate/repair.md).",
+            cause: "The node cannot reach a majority of its cluster, or has not joined it yet.",
+            action: "Retry on another node, and see the [runbook](../operate/runbook.md#no_quorum).",
         }
         UpgradeInProgress = "upgrade_in_progress", 503, "Not all nodes are upgraded", Node, No, retry_after 5 {
             cause: "The request needs a feature that not all nodes support yet.",
@@ -278,11 +267,10 @@ codes! {
         }
         VolumeNearlyFull = "volume_nearly_full", 503, "The volume is nearly full", Node, No, retry_after 5 {
             cause: "Only from `/readyz`: the volume of `cluster.data_dir` has `free_bytes` left, and needs `needed_bytes`.",
-            action: "Free some space, or enlarge the volume.",
         }
         ThreadBlocked = "thread_blocked", 503, "A thread of the node is blocked", Node, No, retry_after 5 {
             cause: "Only from `/readyz` and `/livez`: a thread that serves requests or queues has made no progress for four seconds.",
-            action: "Check whether the node lacks CPU time. Otherwise restart it, and report the bug.",
+            action: "See the [runbook](../operate/runbook.md#not_ready).",
         }
         NodeNameTaken = "node_name_taken", 503, "Another node has this name", Node, No, retry_after 5 {
             cause: "Only from `/readyz`: the process at `address` already uses this node's name.",
@@ -294,7 +282,7 @@ codes! {
         }
         NodeLagging = "node_lagging", 503, "The node lags behind its cluster", Node, No, retry_after 1 {
             cause: "Only from `/readyz`: for `cluster.death_after`, this node has not applied what the other nodes have committed. Its volume hangs, or the leader does not reach it.",
-            action: "Repair the volume, or the network to the node's internal port. The node returns by itself.",
+            action: "See the [runbook](../operate/runbook.md#node_lagging).",
         }
         VolumeOfFormerCluster = "volume_of_former_cluster", 503, "The volume belongs to a former cluster", Node, No, retry_after 5 {
             cause: "Only from `/readyz`: the cluster was recovered or formed anew without this volume.",
@@ -314,7 +302,6 @@ codes! {
     "The cluster's nodes\n\nOnly the admin port returns these codes." {
         NodeNotFound = "node_not_found", 404, "No such node", Client, Refused {
             cause: "The cluster has no node with this name.",
-            action: "Look the name up in `GET /api/cluster`.",
         }
         NodeDead = "node_dead", 409, "The node is dead", Client, Refused {
             cause: "A dead node cannot be drained or undrained. Its sessions move automatically.",
@@ -326,7 +313,6 @@ codes! {
         }
         NodeCannotTakeQueue = "node_cannot_take_queue", 409, "The node cannot take the queue", Client, Refused {
             cause: "The node is dead, draining or excluded, does not respond, does not reach Kafka, or lacks the capacity for the queue. The `detail` says which. The queue has not moved.",
-            action: "Choose another node, or remove the cause.",
         }
         NodeAlone = "node_alone", 409, "The node has no cluster", Client, Refused {
             cause: "A node without `cluster.data_dir` is in no cluster, and cannot be drained.",
@@ -345,15 +331,13 @@ codes! {
         }
         AmbiguousPosition = "ambiguous_position", 409, "Several messages have had this position", Client, Refused {
             cause: "The topic was created again, or Kafka has lost the end of the partition, and another record has got the offset.",
-            action: "Select one position and add the `timestamp` of its record, or select by time instead. A look-up of the position lists the messages with their timestamps.",
+            action: "Select one position and add the `timestamp` of its record, or select by time instead.",
         }
         ReplayNotFound = "replay_not_found", 404, "No such replay", Client, Refused {
             cause: "None of the queue's last 10 replays has this id.",
-            action: "Use an id from `GET /api/queues/{queue}/replays`.",
         }
         ReplayRunning = "replay_running", 409, "Another replay is running", Client, Refused {
             cause: "A queue has one replay at a time, and the one in `detail` has unfinished messages.",
-            action: "Wait until it has finished, or stop it.",
         }
         QueueExists = "queue_exists", 409, "The queue has other topics or another order", Client, Refused {
             cause: "The queue lacks one of the `topics` that the receive request names, or has another `order` than the request.",
@@ -399,15 +383,12 @@ codes! {
     "Kafka" {
         TopicNotFound = "topic_not_found", 404, "No such topic", Client, Refused {
             cause: "The `topics` do not exist, are hidden by Kafka's ACLs, or are internal to Sluice.",
-            action: "Create them, or correct the names.",
         }
         PartitionNotFound = "partition_not_found", 404, "No such partition", Client, Refused {
             cause: "The `partitions` do not exist.",
-            action: "Correct the numbers.",
         }
         RequestNotFound = "request_not_found", 404, "No such request", Client, Refused {
             cause: "The asynchronous produce request is unknown, ended more than 30 minutes ago, or belongs to another principal.",
-            action: "Send the `requestId` of the 202 response.",
         }
         TopicExists = "topic_exists", 409, "The topic exists", Client, Refused {
             cause: "The topic already exists, and was not changed.",

@@ -75,7 +75,10 @@ fn the_error_of_a_record_names_the_limit() {
 fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
     let name = code.info().code;
     let status = code.info().status;
-    write!(page, "\n### `{name}`\n\n**{status}.** {cause} {action}").unwrap();
+    write!(page, "\n### `{name}`\n\n**{status}.** {cause}").unwrap();
+    if !action.is_empty() {
+        write!(page, " {action}").unwrap();
+    }
     if retry.is_empty() {
         let may_be_applied = matches!(code.applied(), Applied::Unknown | Applied::Failed);
         assert!(!may_be_applied, "{name} needs a text for `retry`");

@@ -41,7 +41,7 @@ fn section(definition: &SectionDefinition) -> String {
         // Its keys are those of `[http.tls]`.
         return made.trim_end().to_owned() + "\n";
     }
-    made.push_str("| key | default | allowed | meaning |\n|---|---|---|---|\n");
+    made.push_str("| key | default | meaning |\n|---|---|---|\n");
     for key in &(definition.keys)() {
         made.push_str(&row(definition, key));
     }
@@ -58,16 +58,11 @@ fn row(definition: &SectionDefinition, key: &KeyDefinition) -> String {
         KeyDefault::Subsection => format!("`[{}.{}]`", definition.name, key.name),
         _ => format!("`{}`", key.name),
     };
-    let allowed = match key.allowed.split_once(", such as") {
-        // The default is an example already.
-        Some((allowed, _)) if default.starts_with('`') && default != "`[]`" => allowed,
-        _ => key.allowed.as_str(),
-    };
     let description = key.description;
-    for cell in [&name, &default, allowed, description] {
+    for cell in [name.as_str(), default.as_str(), description] {
         assert!(!cell.contains(['|', '\n']), "{cell} breaks the table");
     }
-    format!("| {name} | {default} | {allowed} | {description} |\n")
+    format!("| {name} | {default} | {description} |\n")
 }
 
 /// Lists the librdkafka properties that Sluice sets itself.

@@ -1,5 +1,4 @@
 //! Decides what happens to the messages of a queue. It does no I/O and reads no clock.
-//! `docs/internals/queues.md` explains the design.
 //!
 //! ```text
 //!   operations, which call the methods of the store
@@ -28,6 +27,62 @@
 //!
 //!   store/           the data. It logs and indexes every change
 //! ```
+//!
+//! # The path of a message
+//! ```text
+//!  topics ──scan──▶ backlogs ──load──▶ scheduler ──lease──▶ entries ──▶ finished, or dead letters
+//!            │    5 to 23 bytes each       ▲             400 bytes each
+//!            │                             │ due            │ failed, or postponed
+//!            └────────── delayed ──▶ waiting entries ◀──────┘
+//!                                         ▲ ▼
+//!                                    pages in Kafka
+//!                                  11 to 28 bytes each
+//! ```
+//!
+//! | term | meaning |
+//! |---|---|
+//! | source | A sequence of offsets in which each names one record for good. Usually it is a partition. |
+//! | scan | The first read of each record, ahead of the workers. |
+//! | backlog | A delta-encoded FIFO queue of messages that were never delivered. A tenant has one in each source, and a key has one while messages wait behind its first. |
+//! | overflow | A backlog that the blocked messages of many keys share. |
+//! | load | A later read, which puts the records of the next messages into the cache. |
+//! | flow | A tenant's deliverable messages of one kind: those of a topic, due reminders, retries, redriven or replayed messages. |
+//! | entry | The stage and the history of a message that is delayed, or was delivered. |
+//! | copy, page | A record, and up to 256 entries, that are stored in the second partition of the delivery log's topic. |
+//!
+//! # Design
+//! An offset is not trusted to name the same record for good. A loaded record must match the timestamp
+//! and checksum that the scan has kept. A recreated topic is recognised by its id, and a truncated
+//! partition by its leader epochs (KIP-101). Both get a new source.
+//!
+//! A record that waits long is copied, because retention may delete it from its topic.
+//!
+//! The state has the identifier of every message in a page. Kafka can lose a page and keep the log,
+//! because they are in different partitions. The owner then rebuilds the page from the topics.
+//!
+//! Timeouts run on the owner's monotonic clock, so a wrong wall clock cannot shorten them. Wall-clock
+//! time is needed only for `sluice-deliver-at` and for the gap between two owners, and is the median of
+//! all nodes' clocks.
+//!
+//! The scan runs ahead to the end of the topics. With a fixed look-ahead, one busy key or tenant would
+//! fill it and hide all others. This is why a waiting message must take only a few bytes, and why a
+//! backlog that does not fit into the cache is read at least twice.
+//!
+//! In key order, the first unfinished message of a key locks it. Later ones wait in the key's backlog,
+//! where the scheduler does not see them.
+//!
+//! Limits are checked when a message is leased. A limited message stays where it is, so it needs no
+//! entry and uses no delivery.
+//!
+//! A rate is one timestamp, which the log stores with the lease. A new owner thus neither starts with a
+//! fresh burst, nor has to wait to be safe. It counts the messages in flight from their entries.
+//!
+//! Push sets temporary limits for single tenants and for retries. If it held their messages back
+//! itself, those would fill its buffer.
+//!
+//! Endings are recorded, never inferred. Compressed bitmaps hold the offsets that were acknowledged,
+//! cancelled, discarded or lost. When they are full, the older half is forgotten, and those jobs are
+//! only `ended`.
 
 mod capacity;
 mod classifier;

@@ -1,4 +1,20 @@
 //! Names the thresholds that follow from the memory of a queue. All are in bytes unless they say otherwise.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | The scan stops when the backlogs are full. | Unread messages cost no memory. |
+//! | Entries have a limit of their own. | A queue needs them to work off its backlogs. |
+//! | Only first deliveries wait for memory. | A retry has its entry already, and only a delivery can free it. |
+//! | A tenant gets no first deliveries while it has half of what the others leave. | Jobs can fail for a day, and one tenant would take all entries. |
+//! | A quarter of the memory for entries is left out of that calculation. | The scan needs it to find the other tenants, and each of them can use a small part. |
+//! | While a tenant has used its share, the scan reads as far ahead as it does for idle workers. | Its retries can keep the workers busy. |
+//! | Messages that are held back are loaded only into the first half of the cache, and do not count as work. | They would fill the cache, and keep the scan from looking for other work. |
+//! | When the backlogs fill up, a tenant's short key backlogs are merged into overflows. | Each takes 380 bytes, so 60,000 keys would stop the scan. In an overflow, a message takes 23. |
+//! | The tenants with the most due reminders get them in their backlogs, while there is room. | Only 4,000 due messages can leave their pages at a time. |
+//! | Many delayed entries move to pages, and their copies are sorted by time. | One fetch then returns records that are due together. |
+//! | Without tenants, long retries move to pages too, once half of the memory is used. A page keeps their keys locked. | Failing jobs would stop the others. With tenants, retries and postponed messages stay in memory and count towards the share, because the order of the pages would let one tenant delay all others. |
+//! | Retries that the status names come back from their pages. | A page's summary has no keys or reasons. |
+//! | Offsets that a repair has closed out of order are a bitmap, of at most an eighth of the memory for entries. | A repair must not stop live work. |
 
 use crate::state::{BACKLOG_BYTES, ENTRY_BYTES, PAGE_SIZE};
 

@@ -11,6 +11,9 @@
 //! ```
 //! Other modules get only shared references to the first five. The compiler thus ensures that every
 //! change passes a method of [`Store`], which logs it and updates the indexes.
+//!
+//! A change that is not logged would work until the next failover, and a missing timer would leave a
+//! message in flight for good. All simulations check both while they run (`simulation/consistency.rs`).
 
 mod cache;
 mod history;

@@ -6,6 +6,9 @@
 //! message of a key becomes so when the previous one ends, so keys take turns too.
 //!
 //! Only messages whose records are in memory have a turn. `loading.rs` decides which those are.
+//!
+//! Equal numbers of deliveries would not be fair: a tenant with slow jobs would soon occupy all
+//! workers.
 
 use std::collections::{BTreeMap, VecDeque};
 

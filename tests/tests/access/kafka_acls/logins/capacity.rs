@@ -1,4 +1,9 @@
-//! Measures what a Kafka login costs a node. `docs/internals/logins.md` has the figures.
+//! Measures what a Kafka login costs a node.
+//!
+//! Run it with `cargo test --workspace --test all -- --ignored logins::capacity --nocapture`. In a
+//! debug build on two shared cores, with three brokers, SCRAM-SHA-512 and no TLS, each of 500 users
+//! that wrote to one node took 7.1 threads, 8.1 open files and 1.1 MiB. A write took 5 % longer than
+//! with an API key.
 
 use std::time::Duration;
 

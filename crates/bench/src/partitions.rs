@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sluice_tests::cpu_time::ThreadTimes;
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{ApiClient, ApiResponse, Error, TestKafka, TestNode, TestQueue, unique};
+use tokio::time::{Instant, sleep};
 
 use crate::common::{Summary, Table, millis};
 
@@ -34,7 +35,12 @@ pub(crate) struct Options {
 }
 
 const RECORDS_PER_ROUND: usize = 10;
-const POLL_TIMEOUT_MS: u64 = 10_000;
+const POLL_TIMEOUT_MS: u64 = 60_000;
+/// A node is idle if it has used less than a tenth of a core for this long.
+const IDLE_TIME: Duration = Duration::from_millis(200);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Kafka names the leaders of a topic before it has created all logs, and a write waits only so long.
+const PARTITIONS_PER_WRITE: usize = 250;
 
 #[derive(Clone, Copy)]
 enum Case {
@@ -90,22 +96,36 @@ impl Subject<'_> {
         ThreadTimes::of(self.node.pid()).since(&before)
     }
 
+    /// librdkafka's threads go on working after an assignment or a seek has had its response.
+    async fn wait_until_idle(&self) {
+        let began = Instant::now();
+        while began.elapsed() < IDLE_TIMEOUT {
+            if self.cost(sleep(IDLE_TIME)).await < IDLE_TIME / 10 {
+                return;
+            }
+        }
+        eprintln!("the node is still busy after {IDLE_TIMEOUT:?}");
+    }
+
     /// Returns the id of a new session, which is also the name of its new group.
     async fn subscribe(&self, start: &str) -> String {
         let id = unique("bench");
         let body = json!({
             "consumer_id": id, "group_id": id, "topics": [self.topic], "auto_offset_reset": start,
+            "session_timeout_ms": 600_000,
         });
         let subscribed = self.client.subscribe(body).await.expect(200);
         let assigned = subscribed["assignment"][self.topic]
             .as_array()
             .map(Vec::len);
         assert_eq!(assigned, usize::try_from(self.partitions).ok());
+        self.wait_until_idle().await;
         id
     }
 
     async fn delete(&self, id: &str) {
         self.client.delete(id).await.expect(204);
+        self.wait_until_idle().await;
     }
 
     async fn write(&self) {
@@ -140,7 +160,10 @@ impl Subject<'_> {
         let mut costs = Vec::new();
         for _ in 0..self.rounds {
             let id = self.subscribe("latest").await;
-            let assign = async { drop(self.client.assign(&id, &body).await.expect(200)) };
+            let assign = async {
+                self.client.assign(&id, &body).await.expect(200);
+                self.wait_until_idle().await;
+            };
             costs.push(self.cost(assign).await);
             self.delete(&id).await;
         }
@@ -154,9 +177,7 @@ impl Subject<'_> {
             let seek = async {
                 let body = json!({"topic": self.topic, "offset": "latest"});
                 self.client.seek(&id, body).await.expect(200);
-                // The Kafka consumer seeks after the response, and before the next record.
-                self.write().await;
-                self.read_one(&id, None).await;
+                self.wait_until_idle().await;
             };
             costs.push(self.cost(seek).await);
         }
@@ -191,6 +212,7 @@ impl Subject<'_> {
             .configure(json!({"start": "latest"}))
             .await
             .expect(200);
+        self.wait_until_idle().await;
         let mut costs = Vec::new();
         for _ in 0..self.rounds * RECORDS_PER_ROUND {
             let pass_message = async {
@@ -223,8 +245,10 @@ async fn topic_with(kafka: &TestKafka, partitions: i32) -> Result<String, Error>
     let topic = format!("sluice-bench-{partitions}-partitions");
     if kafka.partition_count(&topic).await? != partitions {
         kafka.create_topic(&topic, partitions).await?;
-        let records = (0..partitions).map(|number| TestRecord::value("x").partition(number));
-        kafka.produce(&topic, records).await?;
+        let record = |number: &i32| TestRecord::value("x").partition(*number);
+        for numbers in Vec::from_iter(0..partitions).chunks(PARTITIONS_PER_WRITE) {
+            kafka.produce(&topic, numbers.iter().map(record)).await?;
+        }
     }
     Ok(topic)
 }

@@ -8,10 +8,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use sluice_runtime::BlockingPool;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::config::Linger;
 use super::kafka_producer::KafkaProducer;
@@ -22,6 +24,9 @@ use crate::client::{AccountLogin, CurrentCluster};
 /// From this number of open requests on, they are faster if their records share batches. With
 /// fewer, each would only take longer.
 const BUSY_REQUESTS: usize = 8;
+/// How long they go on sharing batches after that. One response of Kafka can end all open requests, and
+/// their writers would then be split between the two producers.
+const BUSY_TIME: Duration = Duration::from_secs(1);
 
 /// The producers of one Kafka account, and the topics to which the account has written. A
 /// producer is created when it is first used.
@@ -35,6 +40,8 @@ pub(super) struct CodecProducers {
     configured: ProducerSlot,
     short: ProducerSlot,
     open_requests: Arc<AtomicUsize>,
+    /// When a request last found [`BUSY_REQUESTS`] others open.
+    busy_at: Mutex<Option<Instant>>,
 }
 
 /// A guard that counts a produce request as open. It is dropped when Kafka has acknowledged the
@@ -95,10 +102,14 @@ impl CodecProducers {
         }
     }
 
-    /// Returns whether so many produce requests are open that a further one should share batches
-    /// with them.
+    /// Returns whether so many produce requests are open, or just were, that a further one should
+    /// share batches with them.
     pub(super) fn is_busy(&self) -> bool {
-        self.open_requests.load(Ordering::Relaxed) >= BUSY_REQUESTS
+        let mut busy_at = self.busy_at.lock();
+        if self.open_requests.load(Ordering::Relaxed) >= BUSY_REQUESTS {
+            *busy_at = Some(Instant::now());
+        }
+        busy_at.is_some_and(|at| at.elapsed() < BUSY_TIME)
     }
 
     /// Counts a request as open until the returned value is dropped.
@@ -161,5 +172,21 @@ impl ProducerSlot {
     /// Waits until no retired producer can send records. The caller must hold none of them.
     pub(super) async fn wait_for_retired_producers(&self) {
         self.retired.closed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn writers_that_were_answered_together_keep_sharing_batches_for_a_while() {
+        let codec = CodecProducers::default();
+        let open = Vec::from_iter((0..BUSY_REQUESTS).map(|_| codec.begin_request()));
+        assert!(codec.is_busy());
+        drop(open);
+        assert!(codec.is_busy());
+        tokio::time::advance(BUSY_TIME).await;
+        assert!(!codec.is_busy());
     }
 }

@@ -327,14 +327,9 @@ async fn requests_share_batches_while_many_are_open() {
     let request = produce_request(["1".to_owned()]);
     let topic = &request.topic;
     let immediate = producers.own_producer(Linger::Configured, topic).await;
-    let gathering = producers.own_producer(Linger::Short, topic).await;
     let first_eight: Vec<bool> = (0..10).map(|open| open < 8).collect();
     let written = written_by(&producers, &immediate, &request).await;
     assert_eq!(written, first_eight);
-    // The former requests have ended, so it begins again with the first producer.
-    let others: Vec<bool> = (0..10).map(|open| open >= 8).collect();
-    let written = written_by(&producers, &gathering, &request).await;
-    assert_eq!(written, others);
 }
 
 #[tokio::test]

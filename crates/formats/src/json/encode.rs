@@ -213,14 +213,14 @@ fn write_text(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
 
 /// Appends the bytes unchanged if they are JSON that common parsers accept.
 pub(crate) fn write_json(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
-    let Ok(json) = serde_json::from_slice::<&RawValue>(bytes) else {
-        return Err(NOT_JSON);
-    };
-    if !is_readable(json.get()) {
-        return Err(UNREADABLE);
+    if str::from_utf8(bytes).is_ok_and(is_readable) {
+        out.extend_from_slice(bytes.trim_ascii());
+        return Ok(());
     }
-    out.extend_from_slice(json.get().as_bytes());
-    Ok(())
+    match serde_json::from_slice::<&RawValue>(bytes) {
+        Ok(_) => Err(UNREADABLE),
+        Err(_) => Err(NOT_JSON),
+    }
 }
 
 fn write_json_or_text(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {

@@ -15,8 +15,10 @@
 //!
 //! Jackson also refuses strings of more than 20,000,000 characters. Such a value is still returned
 //! as JSON, because base64 would be even longer.
-
-use std::ops::Range;
+//!
+//! Every value that is read as JSON comes through here, so one pass checks both the grammar and the
+//! limits. Each `skip_` function takes the rest of the text, and returns what follows its part, or
+//! `None` if that part is invalid or beyond a limit.
 
 /// The limit on the levels of nested arrays and objects in a value that is returned as JSON.
 pub(crate) const MAX_DEPTH: usize = 60;
@@ -24,22 +26,13 @@ pub(crate) const MAX_DEPTH: usize = 60;
 const MAX_NUMBER_LEN: usize = 1_000;
 /// Most bytes in the name of an object member.
 const MAX_NAME_LEN: usize = 50_000;
-/// Number of bytes that are checked together in vector registers.
-const BLOCK_SIZE: usize = 64;
+/// A number without an exponent that has at most so many characters fits into a double.
+const SAFE_NUMBER_LEN: usize = f64::MAX_10_EXP as usize;
 
-/// Returns whether common parsers can read all of `json`, which must be valid JSON.
+/// Returns whether a text is JSON, and common parsers can read all of it.
 pub(crate) fn is_readable(json: &str) -> bool {
-    let has_escapes = json.contains('\\');
-    if has_escapes && !has_complete_surrogates(json) {
-        return false;
-    }
-    // Most JSON is far below every limit, and these checks show that faster than a full scan.
-    let bytes = json.as_bytes();
-    let may_exceed = has_many_brackets(bytes)
-        || has_large_number(bytes)
-        || has_long_string(bytes)
-        || (has_escapes && json.contains("\"\\u0000"));
-    !may_exceed || is_within_limits(bytes)
+    let rest = skip_value(json.as_bytes(), 0);
+    rest.is_some_and(|rest| skip_white_space(rest).is_empty())
 }
 
 /// Returns whether JSON parsers accept this name of an object member.
@@ -47,175 +40,145 @@ pub(crate) fn is_readable_name(name: &str) -> bool {
     name.len() <= MAX_NAME_LEN && !name.starts_with('\0')
 }
 
-/// Checks each token of valid JSON against the limits.
-fn is_within_limits(json: &[u8]) -> bool {
-    let mut depth = 0_usize;
-    let mut at = 0;
-    while let Some(&byte) = json.get(at) {
-        at += match byte {
-            b'"' => {
-                let text = string_at(&json[at + 1..]);
-                let rest = json[at + text.len() + 2..].trim_ascii_start();
-                let is_name = rest.first() == Some(&b':');
-                if is_name && (text.len() > MAX_NAME_LEN || text.starts_with(b"\\u0000")) {
-                    return false;
-                }
-                text.len() + 2
-            }
-            b'-' | b'0'..=b'9' => {
-                let number = number_around(json, at);
-                if is_large(&json[number.clone()]) {
-                    return false;
-                }
-                number.len()
-            }
-            b'[' | b'{' => {
-                depth += 1;
-                if depth > MAX_DEPTH {
-                    return false;
-                }
-                1
-            }
-            b']' | b'}' => {
-                depth -= 1;
-                1
-            }
-            _ => 1,
+/// `depth` is the number of arrays and objects around the value.
+fn skip_value(json: &[u8], depth: usize) -> Option<&[u8]> {
+    let json = skip_white_space(json);
+    match json.split_first()? {
+        (b'"', rest) => skip_string(rest),
+        (b'{', rest) if depth < MAX_DEPTH => skip_list(rest, b'}', |member| {
+            skip_value(skip_name(member)?, depth + 1)
+        }),
+        (b'[', rest) if depth < MAX_DEPTH => {
+            skip_list(rest, b']', |item| skip_value(item, depth + 1))
+        }
+        (b't', _) => json.strip_prefix(b"true"),
+        (b'f', _) => json.strip_prefix(b"false"),
+        (b'n', _) => json.strip_prefix(b"null"),
+        _ => skip_number(json),
+    }
+}
+
+/// Skips the members of an object or the items of an array, and the bracket that closes it.
+fn skip_list(
+    mut json: &[u8],
+    bracket: u8,
+    skip_entry: impl Fn(&[u8]) -> Option<&[u8]>,
+) -> Option<&[u8]> {
+    if let Some(rest) = skip_white_space(json).strip_prefix(&[bracket]) {
+        return Some(rest);
+    }
+    loop {
+        let (separator, rest) = skip_white_space(skip_entry(json)?).split_first()?;
+        if *separator != b',' {
+            return (*separator == bracket).then_some(rest);
+        }
+        json = rest;
+    }
+}
+
+/// Skips the name of a member, and its colon.
+fn skip_name(json: &[u8]) -> Option<&[u8]> {
+    let name = skip_white_space(json).strip_prefix(b"\"")?;
+    let rest = skip_string(name)?;
+    let length = name.len() - rest.len() - "\"".len();
+    if length > MAX_NAME_LEN || name.starts_with(b"\\u0000") {
+        return None;
+    }
+    skip_white_space(rest).strip_prefix(b":")
+}
+
+fn skip_white_space(mut json: &[u8]) -> &[u8] {
+    while let [b' ' | b'\t' | b'\n' | b'\r', rest @ ..] = json {
+        json = rest;
+    }
+    json
+}
+
+/// Skips a string whose opening quote has been read.
+fn skip_string(mut json: &[u8]) -> Option<&[u8]> {
+    loop {
+        json = match skip_plain_text(json) {
+            [b'"', rest @ ..] => return Some(rest),
+            [b'\\', rest @ ..] => skip_escape(rest)?,
+            _ => return None,
         };
     }
-    true
 }
 
-/// Whether there are enough arrays and objects to be nested too deeply.
-fn has_many_brackets(json: &[u8]) -> bool {
-    // `[` and `{` differ in one bit.
-    let count = |block: &[u8]| {
-        block
-            .iter()
-            .fold(0, |sum, byte| sum + u8::from(byte | 0x20 == b'{'))
-    };
-    let (blocks, rest) = json.as_chunks::<BLOCK_SIZE>();
-    let all = blocks.iter().map(|block| usize::from(count(block)));
-    all.sum::<usize>() + usize::from(count(rest)) > MAX_DEPTH
-}
-
-/// Returns the part of a JSON string before its closing quote.
-fn string_at(json: &[u8]) -> &[u8] {
-    let mut is_escaped = false;
-    let end = json.iter().position(|byte| {
-        let is_end = *byte == b'"' && !is_escaped;
-        is_escaped = *byte == b'\\' && !is_escaped;
-        is_end
-    });
-    &json[..end.unwrap_or(json.len())]
-}
-
-/// Whether a string may be longer than a name is allowed to be. If there is one, a chunk of half
-/// that length has no unescaped quote.
-fn has_long_string(json: &[u8]) -> bool {
-    const HALF: usize = MAX_NAME_LEN / 2;
-    let has_quote = |part: &[u8]| {
-        let mut before = b'\\';
-        part.iter().any(|byte| {
-            let is_quote = *byte == b'"' && before != b'\\';
-            before = *byte;
-            is_quote
-        })
-    };
-    json.len() > MAX_NAME_LEN && !json.chunks_exact(HALF).all(has_quote)
-}
-
-/// Whether anything looks like a number beyond the limits, even within a string. Such a number is
-/// long, or its exponent has at least three digits.
-fn has_large_number(json: &[u8]) -> bool {
-    /// Distance between the places that are checked. A longer number covers one of them.
-    const STEP: usize = 128;
-    let is_long = (0..json.len())
-        .step_by(STEP)
-        .any(|at| is_large(&json[number_around(json, at)]));
-    is_long || has_large_exponent(json)
-}
-
-fn has_large_exponent(json: &[u8]) -> bool {
-    let begins = |digit: u8, sign: u8| digit.is_ascii_digit() & (sign | 0x20 == b'e');
-    let has_any = |digits: &[u8], signs: &[u8]| {
-        let pairs = digits.iter().zip(signs);
-        pairs.fold(0, |any, (digit, sign)| {
-            any | u8::from(begins(*digit, *sign))
-        }) != 0
-    };
-    let has_digits = |exponent: &[u8]| {
-        let digits = exponent.strip_prefix(b"+").unwrap_or(exponent).get(..3);
-        digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
-    };
-    let signs = json.get(1..).unwrap_or_default();
-    // The end of the last number that was checked. A string can contain many exponents, and each
-    // would otherwise cause a scan of the same text.
-    let mut seen = 0;
-    let mut is_beyond = |at: usize| {
-        if at < seen || !begins(json[at], signs[at]) || !has_digits(&signs[at + 1..]) {
-            return false;
+/// Skips to the first quote, backslash or control character. It tests eight bytes at a time, because
+/// most strings are too short for vector instructions.
+fn skip_plain_text(mut json: &[u8]) -> &[u8] {
+    let repeated = |byte: u8| u64::from_le_bytes([byte; 8]);
+    // Sets the highest bit of the first byte that is below the limit, and of none before it.
+    let below = |word: u64, limit: u8| word.wrapping_sub(repeated(limit)) & !word & repeated(0x80);
+    while let Some((word, rest)) = json.split_first_chunk() {
+        let word = u64::from_le_bytes(*word);
+        let equal = |byte: u8| below(word ^ repeated(byte), 1);
+        let found = equal(b'"') | equal(b'\\') | below(word, b' ');
+        if found != 0 {
+            return &json[(found.trailing_zeros() / u8::BITS) as usize..];
         }
-        let number = number_around(json, at);
-        seen = number.end;
-        is_large(&json[number])
+        json = rest;
+    }
+    let is_plain = |byte: &&u8| !matches!(byte, b'"' | b'\\' | 0..b' ');
+    &json[json.iter().take_while(is_plain).count()..]
+}
+
+/// Skips an escape whose backslash has been read. Half a surrogate pair, such as `"\ud83d"`, is
+/// allowed by the grammar of JSON, but many parsers refuse it.
+fn skip_escape(json: &[u8]) -> Option<&[u8]> {
+    let (letter, rest) = json.split_first()?;
+    if *letter != b'u' {
+        return br#""\/bfnrt"#.contains(letter).then_some(rest);
+    }
+    match split_code_unit(rest)? {
+        (0xD800..=0xDBFF, rest) => match split_code_unit(rest.strip_prefix(b"\\u")?)? {
+            (0xDC00..=0xDFFF, rest) => Some(rest),
+            _ => None,
+        },
+        (0xDC00..=0xDFFF, _) => None,
+        (_, rest) => Some(rest),
+    }
+}
+
+/// Returns the value of four hex digits, and what follows them.
+fn split_code_unit(json: &[u8]) -> Option<(u32, &[u8])> {
+    let (digits, rest) = json.split_first_chunk::<4>()?;
+    let mut unit = 0;
+    for digit in digits {
+        unit = 16 * unit + char::from(*digit).to_digit(16)?;
+    }
+    Some((unit, rest))
+}
+
+fn skip_number(json: &[u8]) -> Option<&[u8]> {
+    let mut rest = match json.strip_prefix(b"-").unwrap_or(json) {
+        [b'0', rest @ ..] => rest,
+        digits => skip_digits(digits)?,
     };
-    let (blocks, rest) = signs.as_chunks::<BLOCK_SIZE>();
-    let in_blocks = blocks.iter().enumerate().any(|(index, block)| {
-        let start = index * BLOCK_SIZE;
-        has_any(&json[start..start + BLOCK_SIZE], block)
-            && (start..start + BLOCK_SIZE).any(&mut is_beyond)
-    });
-    in_blocks || (signs.len() - rest.len()..signs.len()).any(is_beyond)
-}
-
-/// Returns the range of the number at this index, or of text that looks like one. The range may be
-/// incomplete if it exceeds the length limit.
-fn number_around(json: &[u8], at: usize) -> Range<usize> {
-    let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-    let (before, behind) = json.split_at(at);
-    let behind = behind.iter().take(MAX_NUMBER_LEN + 1).take_while(is_part);
-    let end = at + behind.count();
-    if end == at {
-        return at..at;
+    if let [b'.', fraction @ ..] = rest {
+        rest = skip_digits(fraction)?;
     }
-    let before = before
-        .iter()
-        .rev()
-        .take(MAX_NUMBER_LEN + 1)
-        .take_while(is_part);
-    at - before.count()..end
-}
-
-/// Whether a number is too long, or too large for a double. Text that is not a number can only be
-/// too long.
-fn is_large(number: &[u8]) -> bool {
-    let value = || std::str::from_utf8(number).ok()?.parse::<f64>().ok();
-    number.len() > MAX_NUMBER_LEN || value().is_some_and(f64::is_infinite)
-}
-
-/// Whether all surrogate pairs are complete. Half a pair, such as `"\ud83d"`, is allowed by the
-/// grammar of JSON, but many parsers refuse it.
-fn has_complete_surrogates(json: &str) -> bool {
-    let mut rest = json;
-    let mut awaits_other_half = false;
-    while let Some(at) = rest.find('\\') {
-        let unit = code_unit(&rest[at + 1..]);
-        let is_second = matches!(unit, Some(0xDC00..=0xDFFF));
-        if is_second != awaits_other_half || (is_second && at > 0) {
-            return false;
+    match rest {
+        [b'e' | b'E', b'+' | b'-', exponent @ ..] | [b'e' | b'E', exponent @ ..] => {
+            rest = skip_digits(exponent)?;
         }
-        awaits_other_half = matches!(unit, Some(0xD800..=0xDBFF));
-        let escape = if unit.is_some() { 6 } else { 2 };
-        rest = rest.get(at + escape..).unwrap_or_default();
+        _ if json.len() - rest.len() <= SAFE_NUMBER_LEN => return Some(rest),
+        _ => {}
     }
-    !awaits_other_half
+    let number = &json[..json.len() - rest.len()];
+    (number.len() <= MAX_NUMBER_LEN && fits_into_double(number)).then_some(rest)
 }
 
-/// Returns the value of an escape with `u` and four hex digits, given without its backslash.
-fn code_unit(escape: &str) -> Option<u16> {
-    let digits = escape.strip_prefix('u')?.get(..4)?;
-    u16::from_str_radix(digits, 16).ok()
+/// Skips one digit or more.
+fn skip_digits(json: &[u8]) -> Option<&[u8]> {
+    let count = json.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    (count > 0).then(|| &json[count..])
+}
+
+fn fits_into_double(number: &[u8]) -> bool {
+    let text = str::from_utf8(number).unwrap_or_default();
+    text.parse().is_ok_and(f64::is_finite)
 }
 
 #[cfg(test)]
@@ -318,12 +281,16 @@ mod tests {
         assert!(is_readable_name("a\0") && !is_readable_name("\0a"));
     }
 
-    /// A string full of text that looks like numbers is scanned once, not once for each number.
     #[test]
-    fn a_text_full_of_exponents_is_looked_at_once() {
-        let run = "1e111".repeat(200);
-        let text = format!("\"{}\"", [run.as_str(); 2_000].join(" "));
-        assert!(is_readable(&text));
+    fn text_that_is_not_json_is_not_readable() {
+        let texts = [
+            "", " ", "[", "[1,]", "[,1]", "[1 2]", "[1}", "{]", "{1:2}", "1 2", "01", "-", "+1",
+            "1.", ".5", "1e", "1e+", "tru", "nulll", "NaN", "\u{c}1", "\"a", "\"\t\"", "\"\\x\"",
+        ];
+        let objects = [r#"{"a"}"#, r#"{"a":}"#, r#"{"a":1,}"#, r#"{"\u+123":1}"#];
+        for text in texts.into_iter().chain(objects) {
+            assert!(!is_readable(text), "{text:?}");
+        }
     }
 
     #[test]
@@ -338,17 +305,28 @@ mod tests {
         check(&wide, true);
     }
 
+    /// Uses each part of the grammar.
+    const SAMPLE: &str = r#" {"a":[0,-1.5e+30,2E307,true,false,null,{},[ ]], "long name with ä":"\"\\\/\b\f\n\r\t\u00e4\ud83d\ude00"} "#;
+
     proptest! {
-        /// The quick checks and the full check must give the same result.
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+        /// For short texts, the limits are those of `serde_json`.
         #[test]
-        fn the_quick_check_agrees_with_the_full_one(
-            parts in prop::collection::vec(
-                "-?[1-9][0-9]{0,3}(\\.[0-9]{1,3})?([eE][+-]?[0-9]{1,4})?|[1-9][0-9]{290,330}(e[0-9]{1,2})?|\"[0-9a-f]{0,80}\"",
-                0..12,
+        fn a_damaged_text_is_readable_if_a_parser_reads_it(
+            edits in prop::collection::vec(
+                (any::<prop::sample::Index>(), 0..3_usize, "[ -~\\t\\n\\x00\\x1f\\x7fé]?"),
+                0..3,
             ),
         ) {
-            let json = format!("[{}]", parts.join(","));
-            prop_assert_eq!(is_readable(&json), is_within_limits(json.as_bytes()));
+            let mut letters = Vec::from_iter(SAMPLE.chars());
+            for (index, removed, added) in edits {
+                let start = index.index(letters.len());
+                letters.splice(start..letters.len().min(start + removed), added.chars());
+            }
+            let text = String::from_iter(letters);
+            let is_parsed = serde_json::from_str::<serde_json::Value>(&text).is_ok();
+            prop_assert_eq!(is_readable(&text), is_parsed, "{}", text);
         }
     }
 }

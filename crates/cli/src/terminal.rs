@@ -72,8 +72,19 @@ fn needs_escape(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}')
 }
 
+/// Rules out most texts much faster than a look at each character, which `sluice follow` would
+/// spend most of its time on. The loop has no branch, so that the compiler can use vector instructions.
+fn may_need_escapes(text: &str) -> bool {
+    // In UTF-8, C1 codes begin with 0xC2, and U+2028 and U+2029 with 0xE2.
+    let may_begin = |byte: u8| (byte < b' ') | (byte == 0x7F) | (byte == 0xC2) | (byte == 0xE2);
+    text.bytes().fold(false, |any, byte| any | may_begin(byte))
+}
+
 /// Returns a text as one line, with its control characters escaped as in JSON.
 pub(super) fn printable(text: &str) -> String {
+    if !may_need_escapes(text) {
+        return text.to_owned();
+    }
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {
@@ -90,6 +101,9 @@ pub(super) fn printable(text: &str) -> String {
 /// Returns the same JSON as one line without control characters. The JSON of records is passed on as
 /// it was stored, so it can have line breaks between its tokens, and DEL or C1 codes in its strings.
 pub(super) fn printable_json(json: &str) -> String {
+    if !may_need_escapes(json) {
+        return json.to_owned();
+    }
     printable(&json.replace(['\n', '\r', '\t'], " "))
 }
 
@@ -103,6 +117,13 @@ mod tests {
     fn a_text_becomes_one_line_without_control_characters() {
         let text = "a\r\n\tb\u{1b}[2J\u{7f}\u{9b}\u{2028}é";
         assert_eq!(printable(text), r"a\r\n\tb\u001b[2J\u007f\u009b\u2028é");
+    }
+
+    #[test]
+    fn the_quick_check_finds_each_character_that_needs_an_escape() {
+        for letter in (char::MIN..=char::MAX).filter(|letter| needs_escape(*letter)) {
+            assert!(may_need_escapes(&format!("a{letter}b")), "{letter:?}");
+        }
     }
 
     #[test]

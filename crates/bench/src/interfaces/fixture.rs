@@ -105,7 +105,7 @@ impl<'a> Fixture<'a> {
         let (node, client) = self.start_node(case).await?;
         let name = self.create_topic().await?;
         let topic = Topic {
-            schema_id: register_schema(&client, &name, case.format).await,
+            schema_id: register_schema(&name, case.format).await,
             name,
         };
         let cost = self.run(case, size, &node, client, &topic).await?;
@@ -247,13 +247,13 @@ impl<'a> Fixture<'a> {
 }
 
 /// Registers the schema of a topic's values if the format has one, and returns its id.
-async fn register_schema(client: &ApiClient, topic: &str, format: Format) -> Option<u64> {
-    let body = json!({
-        "subject": format!("{topic}-value"),
-        "format": format.name(),
-        "schema": format.schema()?,
-    });
-    let response = send(client.request(Method::POST, "/api/schemas").json(&body)).await;
+async fn register_schema(topic: &str, format: Format) -> Option<u64> {
+    let (schema_type, schema) = format.schema()?;
+    // Not through the node, for which the first requests to a new registry can take too long.
+    let registry = ApiClient::new(TestSchemaRegistry::shared().await.url());
+    let request = registry.request(Method::POST, &format!("/subjects/{topic}-value/versions"));
+    let body = json!({"schemaType": schema_type, "schema": schema});
+    let response = send(request.json(&body)).await;
     let registered: Value = serde_json::from_slice(&response).expect("a response is JSON");
     Some(registered["id"].as_u64().expect("a schema has an id"))
 }

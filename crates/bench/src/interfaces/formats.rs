@@ -58,12 +58,13 @@ impl Format {
         }
     }
 
-    pub(super) fn schema(self) -> Option<String> {
+    /// Returns the type of its schema as a registry names it, and the text.
+    pub(super) fn schema(self) -> Option<(&'static str, String)> {
         match self {
             Self::Json | Self::Text | Self::Binary => None,
-            Self::Avro => Some(avro_schema()),
-            Self::JsonSchema => Some(json_schema()),
-            Self::Protobuf => Some(PROTOBUF_SCHEMA.to_owned()),
+            Self::Avro => Some(("AVRO", avro_schema())),
+            Self::JsonSchema => Some(("JSON", json_schema())),
+            Self::Protobuf => Some(("PROTOBUF", PROTOBUF_SCHEMA.to_owned())),
         }
     }
 }

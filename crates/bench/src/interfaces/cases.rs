@@ -159,6 +159,7 @@ pub(super) fn reads() -> Vec<Case> {
         poll("read: Protobuf").format(Format::Protobuf).reduced(),
         poll("read: TLS").tls(),
         poll("read: token").token(),
+        read("read: gzip", Read::CompressedPoll).reduced(),
         read("read: commits", Read::PollAndCommit),
         read("read: filter", Read::FilteredPoll),
         read("read: streamed polls", Read::StreamedPolls),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sluice_tests::unique;
 
 use super::orders::STATUSES;
-use super::task::{OrderCounter, Task, open, send, text_of};
+use super::task::{OrderCounter, Task, open, send, send_accepting_gzip, text_of};
 
 /// The default of a poll. The requests that have a lower default ask for this.
 const MAX_RECORDS: usize = 500;
@@ -19,6 +19,8 @@ const VERSION_2: &str = "application/vnd.kafka.v2+json";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Read {
     Poll,
+    /// Asks for gzip, as the libraries do.
+    CompressedPoll,
     /// Each poll commits the response before it.
     PollAndCommit,
     FilteredPoll,
@@ -42,7 +44,9 @@ impl Read {
         let topic = task.topic;
         let stream = format!("/api/topics/{topic}/stream?from=earliest");
         match self {
-            Self::Poll | Self::PollAndCommit | Self::FilteredPoll => self.poll(task).await,
+            Self::Poll | Self::CompressedPoll | Self::PollAndCommit | Self::FilteredPoll => {
+                self.poll(task).await;
+            }
             Self::StreamedPolls => {
                 let (session, cursor) = self.subscribe(task).await;
                 let path = format!("{session}/stream?after={cursor}");
@@ -105,7 +109,11 @@ impl Read {
         let path = format!("{session}/consume");
         while !task.meter.is_complete() {
             let body = json!({"after": cursor, "commit": self == Self::PollAndCommit});
-            let response = send(task.post(&path, &body)).await;
+            let request = task.post(&path, &body);
+            let response = match self {
+                Self::CompressedPoll => send_accepting_gzip(request).await,
+                _ => send(request).await,
+            };
             self.count(task, &response);
             cursor = text_of(&response, "cursor");
         }

@@ -3,8 +3,12 @@
 //! Clients share the CPU with the node. So they do not parse records, but count a text that each
 //! one has.
 
+use std::io::Read;
+
 use bytes::Bytes;
+use flate2::read::GzDecoder;
 use memchr::memmem;
+use reqwest::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use sluice_tests::ApiClient;
@@ -92,6 +96,21 @@ pub(super) async fn open(request: RequestBuilder) -> Response {
 pub(super) async fn send(request: RequestBuilder) -> Bytes {
     let body = open(request).await.bytes().await;
     body.expect("the response is complete")
+}
+
+/// Like [`send`], but lets the node compress the response.
+pub(super) async fn send_accepting_gzip(request: RequestBuilder) -> Bytes {
+    let response = open(request.header(ACCEPT_ENCODING, "gzip")).await;
+    let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
+    let body = response.bytes().await.expect("the response is complete");
+    // A short response stays as it is.
+    if !is_compressed {
+        return body;
+    }
+    let mut plain = Vec::new();
+    let decoded = GzDecoder::new(&body[..]).read_to_end(&mut plain);
+    decoded.expect("the response is gzip");
+    plain.into()
 }
 
 /// Returns the values of all members with this name, which must be strings without escapes.

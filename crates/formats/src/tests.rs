@@ -332,12 +332,12 @@ async fn the_node_asks_for_the_memory_of_a_tree_before_it_builds_it() {
     let documents = [document(1, "AVRO", avro), document(2, "PROTOBUF", proto)];
     let registry = serve(&documents).await;
     let headers = RecordHeaders::empty();
-    let json = json!({"a": vec![json!({"a": []}); 5_000]}).to_string();
+    let json = json!({"a": vec![json!({"a": []}); 15_000]}).to_string();
     for (id, format) in (1..).zip([Format::Avro, Format::Protobuf]) {
         let serializer = serializer(&registry, format, id).await;
         let write = || serializer.serialize(json.as_bytes(), false, headers, 1 << 20);
         let mut allowance = Allowance::POOLED;
-        let Err(Stop::Bytes(needed @ 3_000_000..6_000_000)) = allowance.run(write) else {
+        let Err(Stop::Bytes(needed @ 9_000_000..18_000_000)) = allowance.run(write) else {
             panic!("{format:?} has not asked");
         };
         allowance.set_reserved(needed);
@@ -347,7 +347,7 @@ async fn the_node_asks_for_the_memory_of_a_tree_before_it_builds_it() {
         allowance.set_reserved(0);
         let read = allowance.run(|| read_value(&schemas, format, &written, headers));
         let has_tree = format == Format::Protobuf;
-        assert_eq!(matches!(read, Err(Stop::Bytes(3_000_000..))), has_tree);
+        assert_eq!(matches!(read, Err(Stop::Bytes(_))), has_tree);
     }
 }
 

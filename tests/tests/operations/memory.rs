@@ -163,7 +163,7 @@ async fn prepare_expansions(client: &ApiClient, topic: &str) -> Vec<(String, Val
         (
             register(client, topic, "protobuf", STRUCT).await,
             record(json!({"any": {"a": numbers}})),
-            "raise limits.schema_bytes",
+            "record_too_large",
         ),
         (
             "/api/consumers/subscribe".to_owned(),

@@ -5,9 +5,10 @@ use std::borrow::Cow;
 
 use num_bigint::{BigInt, Sign};
 
-use super::json_value::{JsonValue, without_exponent};
+use super::json_value::without_exponent;
 use super::schema::Decimal;
 use crate::SchemaMismatch;
+use crate::schema::JsonValue;
 
 /// The maximum number of bytes in a decimal. Converting more of them to digits takes long.
 const MAX_BYTES: usize = 1024;
@@ -15,9 +16,13 @@ const MAX_BYTES: usize = 1024;
 impl Decimal {
     /// Encodes a JSON text such as `"12.34"`, or a JSON number, as the bytes of an Avro decimal.
     pub(super) fn encode(self, json: &JsonValue<'_>) -> Result<Vec<u8>, SchemaMismatch> {
+        let digits;
         let text = match json {
             JsonValue::String(text) => Cow::Borrowed(&**text),
-            JsonValue::Number(text) => without_exponent(text).ok_or_else(not_a_decimal)?,
+            JsonValue::Number(number) => {
+                digits = number.text();
+                without_exponent(&digits).ok_or_else(not_a_decimal)?
+            }
             other => {
                 return Err(SchemaMismatch::expected(
                     "a decimal such as \"12.34\"",
@@ -116,6 +121,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::schema::JsonTree;
 
     const MONEY: Decimal = Decimal {
         precision: 6,
@@ -192,7 +198,8 @@ mod tests {
             scale: 18,
             fixed_size: None,
         };
-        let encode = |number: &'static str| precise.encode(&JsonValue::Number(number.into()));
+        let encode =
+            |number: &'static str| precise.encode(&JsonTree::parse(number.as_bytes())?.root);
         for (number, expected) in [
             ("1.000000000000000001", "1.000000000000000001"),
             (

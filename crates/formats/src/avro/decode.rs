@@ -9,7 +9,9 @@ use super::encode::DURATION_FIELDS;
 use super::schema::{Schema, Type, TypeId, TypeKind};
 use super::time::TimeType;
 use crate::JsonDialect;
-use crate::json::{MAX_DEPTH, is_readable_name, write_integer, write_string};
+use crate::json::{
+    MAX_DEPTH, is_readable_name, write_double, write_float, write_integer, write_string,
+};
 use crate::schema::{Reason, max_json_len};
 
 /// How many more items than bytes the data may have. Some items, such as null, have no bytes.
@@ -84,22 +86,8 @@ impl<'a> AvroDecoder<'a> {
             },
             TypeKind::Int => write_integer(out, i64::from(i32::try_from(self.read_long()?).ok()?)),
             TypeKind::Long => write_integer(out, self.read_long()?),
-            TypeKind::Float => {
-                let number = f32::from_le_bytes(*self.take_array()?);
-                if number.is_finite() {
-                    serde_json::to_writer(out, &number).ok()?
-                } else {
-                    write_non_finite(out, number.into())
-                }
-            }
-            TypeKind::Double => {
-                let number = f64::from_le_bytes(*self.take_array()?);
-                if number.is_finite() {
-                    serde_json::to_writer(out, &number).ok()?
-                } else {
-                    write_non_finite(out, number)
-                }
-            }
+            TypeKind::Float => write_float(out, f32::from_le_bytes(*self.take_array()?)),
+            TypeKind::Double => write_double(out, f64::from_le_bytes(*self.take_array()?)),
             TypeKind::Bytes => {
                 let bytes = self.read_sized()?;
                 write_bytes(out, bytes, self.dialect);
@@ -270,13 +258,4 @@ fn write_bytes(out: &mut Vec<u8>, bytes: &[u8], dialect: JsonDialect) {
         _ => bytes.iter().map(|byte| char::from(*byte)).collect(),
     };
     write_string(out, &text);
-}
-
-fn write_non_finite(out: &mut Vec<u8>, number: f64) {
-    let name = match number {
-        f64::INFINITY => "Infinity",
-        f64::NEG_INFINITY => "-Infinity",
-        _ => "NaN",
-    };
-    write_string(out, name);
 }

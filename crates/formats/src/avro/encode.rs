@@ -3,10 +3,9 @@
 use sluice_runtime::work;
 use uuid::Uuid;
 
-use super::json_value::{JsonObject, JsonValue};
 use super::schema::{Field, Schema, TypeId, TypeKind};
 use super::union_branch::parse_non_finite;
-use crate::schema::{MAX_DEPTH, reserve_tree};
+use crate::schema::{JsonObject, JsonTree, JsonValue, MAX_DEPTH};
 use crate::{JsonDialect, SchemaMismatch};
 
 /// How many values defaults may add for each byte that a record may have. Null and records take no
@@ -25,8 +24,7 @@ pub(super) fn encode_json(
     max_len: usize,
     dialect: JsonDialect,
 ) -> Result<(), SchemaMismatch> {
-    reserve_tree(json)?;
-    let json = JsonValue::parse(json)?;
+    let json = JsonTree::parse(json)?.root;
     let mut encoder = AvroEncoder {
         reported: work::Output(out.len()),
         out,
@@ -231,7 +229,7 @@ impl AvroEncoder<'_> {
         if !map.is_empty() {
             self.write_length(map.len());
         }
-        for (key, value) in map {
+        for (key, value) in map.members() {
             self.write_sized(key.as_bytes());
             self.encode_value(values, value, depth, source)
                 .map_err(|mismatch| mismatch.in_field(key))?;
@@ -353,10 +351,10 @@ fn unknown_field(fields: &[Field], object: &JsonObject<'_>) -> SchemaMismatch {
     let is_field = |name: &str| {
         work::spend(fields.len()).is_ok() && fields.iter().any(|field| field.name == name)
     };
-    let name = object.keys().find(|name| !is_field(name));
+    let name = object.names().find(|name| !is_field(name));
     let names: Vec<&str> = fields.iter().map(|field| field.name.as_str()).collect();
     let message = format!("is not a field; the fields are {}", names.join(", "));
-    SchemaMismatch::new(message).in_field(name.map_or("", |name| &**name))
+    SchemaMismatch::new(message).in_field(name.unwrap_or_default())
 }
 
 fn parse_number(json: &JsonValue<'_>) -> Option<f64> {

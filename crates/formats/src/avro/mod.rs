@@ -7,8 +7,8 @@
 //!   JSON ◀── decode.rs ── bytes
 //! ```
 //!
-//! `json_value.rs` parses the JSON that is written, without rounding its numbers. `time.rs` writes
-//! dates and times as Karapace does.
+//! `json_value.rs` reads the numbers that are written, without rounding them. `time.rs` writes dates
+//! and times as Karapace does.
 //!
 //! The crate `apache-avro` is used only in tests, which compare its results with these. It refuses
 //! schemas that Java clients and registries accept, reads data that ends too early, follows
@@ -51,7 +51,6 @@ pub(crate) const AVRO: SchemaType = SchemaType {
         Ok(Box::new(Schema::parse(&documents[0].text, texts)?))
     },
     parse_for_reading: None,
-    max_inline_bytes: usize::MAX,
 };
 
 /// Adds the texts that a document references, each after those that it references itself. The

@@ -10,9 +10,9 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::json_value::JsonValue;
 use super::schema::{DURATION_BYTES, Decimal, Field, Schema, Type, TypeId, TypeKind, UUID_BYTES};
 use super::time::TimeType;
+use crate::schema::JsonValue;
 
 impl Schema {
     /// Parses the JSON text of an Avro schema. `references` are the schemas whose names it uses.

@@ -1,9 +1,9 @@
 //! Stores an Avro schema for reading and writing values: types have numbers, and names are
 //! resolved.
 
-use super::json_value::JsonValue;
 use super::time::TimeType;
 use crate::JsonDialect;
+use crate::schema::JsonValue;
 
 /// The types of a parsed Avro schema.
 #[derive(Debug)]
@@ -102,7 +102,8 @@ impl TypeKind {
             _ => 0,
         };
         let text_len = match json {
-            JsonValue::String(text) | JsonValue::Number(text) => text.len(),
+            JsonValue::String(text) => text.len(),
+            JsonValue::Number(number) => number.text().len(),
             _ => 0,
         };
         (1 + items) * STEPS_PER_ITEM + text_len

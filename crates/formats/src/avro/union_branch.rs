@@ -6,9 +6,10 @@
 use sluice_runtime::work;
 use uuid::Uuid;
 
-use super::json_value::{JsonValue, json_type_name};
+use super::json_value::json_type_name;
 use super::schema::{Schema, TypeId, TypeKind};
 use crate::SchemaMismatch;
+use crate::schema::JsonValue;
 
 /// The chosen branch of an Avro union, and the JSON value to write.
 pub(super) struct BranchChoice<'j> {
@@ -105,8 +106,9 @@ impl Schema {
         branches: &[TypeId],
         json: &'j JsonValue<'j>,
     ) -> Option<BranchChoice<'j>> {
-        let object = json.as_object().filter(|object| object.len() == 1)?;
-        let (name, value) = object.iter().next()?;
+        let [(name, value)] = json.as_object()?.members() else {
+            return None;
+        };
         let index = self.find_branch(branches, name)?;
         Some(BranchChoice {
             index,
@@ -134,9 +136,11 @@ impl Schema {
     /// Whether an object that seems to name the only branch is a value of that branch instead.
     fn is_plain_value(&self, branch: TypeId, json: &JsonValue<'_>) -> bool {
         match &self.get_type(branch).kind {
-            TypeKind::Map(values) => json
-                .as_object()
-                .is_some_and(|map| map.values().all(|value| self.accepts(*values, value))),
+            TypeKind::Map(values) => json.as_object().is_some_and(|map| {
+                map.members()
+                    .iter()
+                    .all(|(_, value)| self.accepts(*values, value))
+            }),
             _ => self.accepts(branch, json),
         }
     }
@@ -175,7 +179,7 @@ impl Schema {
             TypeKind::Decimal(decimal) => decimal.encode(json).is_ok(),
             TypeKind::Duration => json
                 .as_object()
-                .is_some_and(|parts| parts.len() == 3 && parts.contains_key("months")),
+                .is_some_and(|parts| parts.len() == 3 && parts.get("months").is_some()),
             TypeKind::Enum(symbols) => {
                 let is = |text: &str| symbols.iter().any(|symbol| symbol == text);
                 json.as_str().is_some_and(is)
@@ -187,10 +191,10 @@ impl Schema {
                     work::spend(fields.len()).is_ok()
                         && fields.iter().any(|field| field.name == name)
                 };
-                object.keys().all(|name| is_field(name))
-                    && fields.iter().all(|field| {
-                        field.default.is_some() || object.contains_key(field.name.as_str())
-                    })
+                object.names().all(is_field)
+                    && fields
+                        .iter()
+                        .all(|field| field.default.is_some() || object.get(&field.name).is_some())
             }),
             TypeKind::Union(branches) => {
                 self.named_branch(branches, json).is_some()

@@ -289,15 +289,16 @@ impl Serializer {
     /// Returns whether a text that is not base64 must be converted with
     /// [`serialize_in_worker`](Self::serialize_in_worker) instead of [`serialize`](Self::serialize).
     pub fn needs_worker(&self, text: &[u8], headers: &RecordHeaders, record_bytes: usize) -> bool {
-        let max_inline_bytes = match &self.kind {
-            SerializerKind::Schema(schema) => schema.registered.schema_type.max_inline_bytes,
-            SerializerKind::Draft(_) => 0,
+        let is_for_workers = match &self.kind {
+            SerializerKind::Schema(schema) => !schema.registered.schema_type.is_compiled_in_node(),
+            SerializerKind::Draft(_) => true,
             SerializerKind::Checker(checker) => {
                 return checker.needs_worker(text, headers, record_bytes);
             }
-            _ => return false,
+            _ => false,
         };
-        text.len() > max_inline_bytes && text.len() <= record_bytes.saturating_mul(MAX_JSON_RATIO)
+        let max_text_bytes = record_bytes.saturating_mul(MAX_JSON_RATIO);
+        is_for_workers && (1..=max_text_bytes).contains(&text.len())
     }
 
     /// Converts the first of these texts, at least one, in a worker process. Each comes with the

@@ -235,7 +235,7 @@ pub fn write_integer(out: &mut Vec<u8>, number: i64) {
 }
 
 /// Appends bytes as a JSON string in base64.
-pub(super) fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     let start = out.len();
     let encoded_len = base64::encoded_len(bytes.len(), true).unwrap_or(0);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   encode.rs         keys and values, and the record object that sessions and queues share
-//!     headers.rs, escape.rs
+//!     headers.rs, escape.rs, number.rs
 //!     readable.rs       which JSON common parsers accept; everything else is written as base64
 //!     known_schemas.rs  the schemas that the records need
 //!   encoder.rs        writes records that come from no session, and fetches their schemas
@@ -19,16 +19,18 @@ mod escape;
 mod fields;
 mod headers;
 mod known_schemas;
+mod number;
 mod pointer;
 mod readable;
 
 pub use detached::DetachedRecord;
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};
-pub(crate) use encode::{UNREADABLE, write_json};
+pub(crate) use encode::{UNREADABLE, write_base64, write_json};
 pub use encoder::RecordEncoder;
 pub use escape::write_string;
 pub use fields::{filtered_key, has_key_schema, is_plain_key};
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
+pub(crate) use number::{write_double, write_float};
 pub use pointer::json_at;
 pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};

@@ -7,10 +7,12 @@
 //!   rewrite.rs        text ──▶ the schema that the library gets
 //!   references.rs     which document a `$ref` means
 //!   pattern.rs        regular expressions
+//!   instance.rs       the value that the library gets
 //! ```
 //!
 //! Compiling and validating have no limits here, because they run only in a worker process.
 
+mod instance;
 mod pattern;
 mod references;
 mod rewrite;
@@ -22,12 +24,12 @@ use std::sync::Arc;
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Draft, PatternOptions, ReferencingError, ValidationError, Validator};
 use serde::Deserialize;
-use serde_json::Value;
 use sluice_types::{Format, ProtobufJson};
 
 use crate::JsonDialect;
 use crate::json::write_json;
-use crate::schema::{Codec, Document, Reason, SchemaMismatch, SchemaType};
+use crate::schema::{Codec, Document, JsonTree, Reason, SchemaMismatch, SchemaType};
+use instance::Instance;
 use references::References;
 
 pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
@@ -42,14 +44,13 @@ pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
         }))
     },
     parse_for_reading: Some(|documents| Ok(Box::new(JsonSchema::for_reading(documents)))),
-    max_inline_bytes: 0,
 };
 
 #[derive(Debug, Default, Deserialize)]
 struct JsonSchema {
     title: Option<String>,
     #[serde(skip)]
-    validator: Option<Validator>,
+    validator: Option<Validator<Instance>>,
 }
 
 impl JsonSchema {
@@ -87,12 +88,12 @@ impl Codec for JsonSchema {
         json: &[u8],
         _: usize,
     ) -> Result<(), SchemaMismatch> {
-        let value = SchemaMismatch::parse_json(json)?;
-        if !(self.validator.as_ref()).is_some_and(|it| it.is_valid(&value)) {
+        let tree = JsonTree::parse(json)?;
+        if !(self.validator.as_ref()).is_some_and(|it| it.is_valid(&tree.root)) {
             return Err(SchemaMismatch::new("is not valid"));
         }
         // The text is stored, and a reader may take another one of two members than was validated.
-        if count_members(&value) != count_colons(json) {
+        if tree.has_repeated_name {
             return Err(SchemaMismatch::new(
                 "has an object with the same name twice",
             ));
@@ -103,36 +104,10 @@ impl Codec for JsonSchema {
 
     /// The library keeps the errors of all alternatives, each with a copy of its part of the value.
     fn explain(&self, json: &[u8]) -> Option<SchemaMismatch> {
-        let value = serde_json::from_slice(json).ok()?;
+        let value = JsonTree::parse(json).ok()?.root;
         let error = self.validator.as_ref()?.validate(&value).err()?;
         Some(explain(&error))
     }
-}
-
-fn count_members(value: &Value) -> usize {
-    match value {
-        Value::Object(members) => {
-            members.len() + members.values().map(count_members).sum::<usize>()
-        }
-        Value::Array(items) => items.iter().map(count_members).sum(),
-        _ => 0,
-    }
-}
-
-/// Counts the colons outside strings. Valid JSON has one for each member.
-fn count_colons(json: &[u8]) -> usize {
-    let mut bytes = json.iter();
-    let mut is_in_string = false;
-    let mut count = 0;
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => drop(bytes.next()),
-            b'"' => is_in_string = !is_in_string,
-            b':' if !is_in_string => count += 1,
-            _ => {}
-        }
-    }
-    count
 }
 
 fn explain(error: &ValidationError<'_>) -> SchemaMismatch {
@@ -148,11 +123,11 @@ fn explain(error: &ValidationError<'_>) -> SchemaMismatch {
 }
 
 /// Without `$schema`, the draft is 2020-12 as in Python, or else 7 as in Java.
-fn compile(documents: &[Document]) -> Result<Validator, String> {
+fn compile(documents: &[Document]) -> Result<Validator<Instance>, String> {
     let documents: Arc<[_]> = rewrite::parse(documents)?.into();
     let (_, root) = &documents[0];
     let build = |draft: Option<Draft>| {
-        let mut options = jsonschema::options()
+        let mut options = jsonschema::options_for::<Instance>()
             .with_retriever(References(Arc::clone(&documents)))
             // At this limit, a text would count as not matching, and `not` would accept it.
             .with_pattern_options(PatternOptions::fancy_regex().backtrack_limit(usize::MAX))

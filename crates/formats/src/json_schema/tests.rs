@@ -1,6 +1,6 @@
 //! Tests validation and references.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::schema::Schema;

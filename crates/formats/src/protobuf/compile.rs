@@ -20,9 +20,9 @@ use crate::schema::Document;
 /// The file name of the schema itself. The name in its descriptor has no meaning.
 const ROOT: &str = "(schema)";
 
-const ANY_FILE: &str = "google/protobuf/any.proto";
+pub(super) const ANY_FILE: &str = "google/protobuf/any.proto";
 /// The well-known types that an `Any` can hold without an import.
-const PACKED_FILES: [&str; 6] = [
+pub(super) const PACKED_FILES: [&str; 6] = [
     "google/protobuf/duration.proto",
     "google/protobuf/empty.proto",
     "google/protobuf/field_mask.proto",

@@ -1,31 +1,42 @@
-//! Converts between Protobuf messages and the canonical JSON of proto3, with `prost-reflect`.
+//! Converts between Protobuf messages and the canonical JSON of proto3.
 //!
 //! ```text
-//!   compile.rs   text or descriptors ──▶ types, with the imports of builtin.rs
+//!   compile.rs   text or descriptors ──▶ descriptors, with the imports of builtin.rs
 //!   names.rs     fields whose names the library refuses
+//!   types.rs     descriptors ──▶ tables
 //!   mod.rs       which message type a record has
-//!   decode.rs    bytes ──▶ JSON, within limits
-//!   canonical.rs the JSON that the library gets wrong
-//!   encode.rs    JSON ──▶ bytes, with the checks that the library lacks
+//!
+//!   JSON ── encode.rs, scalar.rs ──▶ bytes
+//!   JSON ◀── decode.rs ── wire.rs ── bytes
 //! ```
+//!
+//! `prost-reflect` compiles schemas, but converts only a few well-known types. Its dynamic messages
+//! take several times as long and have no limits. It also misses mistakes such as a required field
+//! that is left out, and refuses valid values such as an empty `Any`.
 
 mod builtin;
-mod canonical;
 mod compile;
 mod decode;
 mod encode;
 mod names;
 #[cfg(test)]
+mod property_tests;
+mod scalar;
+#[cfg(test)]
 mod tests;
+mod types;
+mod wire;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
-use prost_reflect::{FieldDescriptor, FileDescriptor, MessageDescriptor};
+use prost_reflect::{FileDescriptor, MessageDescriptor};
 use sluice_types::{Format, ProtobufJson};
 
 use crate::JsonDialect;
 use crate::schema::{Codec, Reason, Schema, SchemaMismatch, SchemaType};
+use types::{MessageId, Types};
 
 pub(crate) const PROTOBUF: SchemaType = SchemaType {
     format: Format::Protobuf,
@@ -34,9 +45,10 @@ pub(crate) const PROTOBUF: SchemaType = SchemaType {
     registry_name: "PROTOBUF",
     parse: |documents| Ok(Box::new(ProtobufSchema::new(&compile::compile(documents)?))),
     parse_for_reading: None,
-    // A number in a `Struct` takes 2 bytes as JSON and 800 as a message.
-    max_inline_bytes: 4 << 10,
 };
+
+/// How deep messages may be nested, as in Google's parsers.
+const MAX_DEPTH: usize = 100;
 
 /// The most indexes that select a message type. `protoc` allows 31 levels of nested types.
 const MAX_INDEXES: u64 = 32;
@@ -47,27 +59,23 @@ struct ProtobufSchema {
     types: Vec<MessageType>,
     by_name: HashMap<String, usize>,
     by_indexes: HashMap<Vec<u64>, usize>,
-    has_renamed_fields: bool,
 }
 
 #[derive(Debug)]
 struct MessageType {
-    descriptor: MessageDescriptor,
+    /// All types of the schema and of its imports.
+    all: Arc<Types>,
+    id: MessageId,
+    full_name: String,
     /// Confluent's message indexes: their number, and the path to the type, as zigzag varints.
     selector: Vec<u8>,
-    /// Whether `names.rs` has renamed a field of any type in the schema.
-    has_renamed_fields: bool,
 }
 
 impl ProtobufSchema {
     fn new(file: &FileDescriptor) -> Self {
-        let is_renamed = |it: FieldDescriptor| names::original(it.name()) != it.name();
-        let mut messages = file.parent_pool().all_messages();
-        let mut schema = Self {
-            has_renamed_fields: messages.any(|it| it.fields().any(is_renamed)),
-            ..Self::default()
-        };
-        schema.add(&mut file.messages(), &[], &[]);
+        let all = Arc::new(Types::new(file.parent_pool()));
+        let mut schema = Self::default();
+        schema.add(&all, &mut file.messages(), &[], &[]);
         schema
     }
 
@@ -75,12 +83,16 @@ impl ProtobufSchema {
     /// is used where the other one leads to no type of the schema.
     fn add(
         &mut self,
+        all: &Arc<Types>,
         types: &mut dyn Iterator<Item = MessageDescriptor>,
         parent: &[u64],
         parent_without_maps: &[u64],
     ) {
         let types = (0..).zip(types).filter(|(_, it)| !it.is_map_entry());
         for (index_without_maps, (index, descriptor)) in (0..).zip(types) {
+            let Some(id) = all.find_message(descriptor.full_name()) else {
+                continue;
+            };
             let path = [parent, &[index]].concat();
             let without_maps = [parent_without_maps, &[index_without_maps]].concat();
             let at = self.types.len();
@@ -88,11 +100,12 @@ impl ProtobufSchema {
             self.by_indexes.insert(path.clone(), at);
             self.by_indexes.entry(without_maps.clone()).or_insert(at);
             self.types.push(MessageType {
-                descriptor: descriptor.clone(),
+                all: Arc::clone(all),
+                id,
+                full_name: descriptor.full_name().to_owned(),
                 selector: write_indexes(&path),
-                has_renamed_fields: self.has_renamed_fields,
             });
-            self.add(&mut descriptor.child_messages(), &path, &without_maps);
+            self.add(all, &mut descriptor.child_messages(), &path, &without_maps);
         }
     }
 
@@ -103,7 +116,7 @@ impl ProtobufSchema {
             return None;
         };
         let (name, data) = rest.split_at_checked(name_length.into())?;
-        let is_named = |it: &MessageType| it.descriptor.name().as_bytes() == name;
+        let is_named = |it: &MessageType| it.short_name().as_bytes() == name;
         let at = (length == name_length + 2).then(|| self.types.iter().position(is_named))??;
         *bytes = data;
         Some(at)
@@ -122,11 +135,17 @@ impl Schema for ProtobufSchema {
             return Ok(self.types.first().ok_or("it has no message type")?);
         };
         let at = self.by_name.get(name).ok_or_else(|| {
-            let names = self.types.iter().map(|it| it.descriptor.full_name());
+            let names = self.types.iter().map(|it| it.full_name.as_str());
             let names = names.take(20).collect::<Vec<_>>().join(", ");
             format!("it has no message type {name}, but {names}")
         })?;
         Ok(&self.types[*at])
+    }
+}
+
+impl MessageType {
+    fn short_name(&self) -> &str {
+        self.full_name.rsplit('.').next().unwrap_or_default()
     }
 }
 
@@ -138,7 +157,7 @@ impl Codec for MessageType {
         data: &[u8],
         options: ProtobufJson,
     ) -> Result<(), Reason> {
-        decode::decode(out, &self.descriptor, data, options, dialect)
+        decode::decode(out, &self.all, self.id, data, options, dialect)
     }
 
     fn encode(
@@ -146,18 +165,25 @@ impl Codec for MessageType {
         _: JsonDialect,
         out: &mut Vec<u8>,
         json: &[u8],
-        _: usize,
+        max_len: usize,
     ) -> Result<(), SchemaMismatch> {
-        encode::encode(out, &self.descriptor, self.has_renamed_fields, json)
+        encode::encode(out, &self.all, self.id, json, max_len)
     }
 
     fn name(&self) -> Option<&str> {
-        Some(self.descriptor.full_name())
+        Some(&self.full_name)
     }
 
     fn selector(&self) -> &[u8] {
         &self.selector
     }
+}
+
+/// Returns the full name in the type URL of an `Any`.
+fn type_name(url: &str) -> Result<&str, String> {
+    let unsupported = || format!("unsupported type url '{url}': missing at least one '/'");
+    let (_, name) = url.rsplit_once('/').ok_or_else(unsupported)?;
+    Ok(name)
 }
 
 /// A single zero stands for the first type of the file.

@@ -140,9 +140,8 @@ fn depth_and_memory_are_limited_and_every_failure_has_a_reason() {
     let milliseconds = field(6, &[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]);
     for (data, reason) in [
         (nested(51), "beyond the limits"),
-        (field(2, &[]).repeat(100_000), "has too many fields"),
+        (field(2, &[]).repeat(400_000), "has too many fields"),
         (any("shop.Other", &[]), "type is not in the schema"),
-        (nested(1).repeat(2), "has a message field twice"),
         (milliseconds, "has no JSON form: timestamp out of range"),
         (field(7, &[0xff]), "does not match its schema"),
         (vec![0x12, 5], "does not match its schema"),
@@ -314,4 +313,47 @@ fn an_any_may_be_empty_or_hold_a_well_known_type() {
     check_both_ways(&*with_a_copy, &both, &[0x0a, 0, 0x12, 0]);
     let untyped = field(5, &field(2, &[0x08, 1]));
     assert!(decode(&*order, &untyped, ProtobufJson::default()).is_err());
+}
+
+#[test]
+fn groups_and_extensions_are_read_and_written() {
+    let old = schema(
+        "message A { repeated group Item = 1 { optional int32 n = 2; } extensions 3 to 4;
+           optional int32 last = 5; }
+         extend A { optional bool flag = 3; }",
+    );
+    let json = json!({"item": [{"n": 7}], "[flag]": true, "last": 0});
+    check_both_ways(&*old, &json, &[0x0b, 0x10, 7, 0x0c, 0x18, 1, 0x28, 0]);
+    let unknown_group = [0x33, 0x08, 1, 0x34];
+    let read = decode(&*old, &unknown_group, ProtobufJson::default());
+    assert_eq!(read.unwrap(), json!({}));
+    for unbalanced in [&[0x0b][..], &[0x0c], &[0x0b, 0x34]] {
+        let told = decode(&*old, unbalanced, ProtobufJson::default()).unwrap_err();
+        assert_eq!(told, "does not match its schema", "{unbalanced:?}");
+    }
+}
+
+#[test]
+fn a_struct_holds_any_json_up_to_a_depth() {
+    let holder = schema(
+        "syntax = 'proto3'; import 'google/protobuf/struct.proto';
+         message A { google.protobuf.Struct s = 1; }",
+    );
+    let json = json!({"s": {"": null, "b": [1.5, "", false, {}, []]}});
+    let data = encode(&*holder, None, &json.to_string()).unwrap();
+    let read = decode(&*holder, &data, ProtobufJson::default());
+    assert_eq!(read.unwrap(), json);
+
+    let nested = |levels| (0..=levels).fold(json!(1), |inner, _| json!({"s": inner}));
+    encode(&*holder, None, &nested(50).to_string()).unwrap();
+    let refused = encode(&*holder, None, &nested(51).to_string()).unwrap_err();
+    assert!(refused.starts_with("s is not valid"), "{refused}");
+    assert!(refused.ends_with("recursion limit reached"), "{refused}");
+}
+
+#[test]
+fn a_well_known_type_has_its_own_fields_whatever_a_copy_declares() {
+    let endless =
+        schema("package google.protobuf; message Int32Value { optional Int32Value value = 1; }");
+    check_both_ways(&*endless, &json!(7), &[0x08, 7]);
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use sluice_runtime::work::{self, Stop};
 
-use super::{MAX_DEPTH, reserve_tree};
+use super::MAX_DEPTH;
 
 /// Where a JSON value does not fit its schema, and why. Names from clients and schemas
 /// can have any length, and a mismatch can be kept for long. So both texts are limited.
@@ -29,13 +29,6 @@ impl SchemaMismatch {
             path: String::new(),
             message: shorten(message.into()),
         }
-    }
-
-    /// Parses valid JSON. It can still be too deep, or have a number that is too large.
-    pub(crate) fn parse_json(json: &[u8]) -> Result<Value, Self> {
-        reserve_tree(json)?;
-        let invalid = |error| Self::invalid_json(&String::from_utf8_lossy(json), &error);
-        serde_json::from_slice(json).map_err(invalid)
     }
 
     /// Creates a schema mismatch for valid JSON that cannot be parsed as a value.

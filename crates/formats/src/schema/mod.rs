@@ -5,6 +5,7 @@
 //! the fallback to base64, the worker processes, and the guard against panics (`guard.rs`).
 
 mod guard;
+mod json_value;
 mod mismatch;
 mod wire;
 
@@ -17,6 +18,7 @@ use sluice_types::{Format, ProtobufJson};
 
 use crate::JsonDialect;
 pub(crate) use guard::{decode_guarded, encode_guarded, parse_guarded, parse_on_thread};
+pub(crate) use json_value::{JsonObject, JsonTree, JsonValue, Member};
 pub use mismatch::SchemaMismatch;
 pub(crate) use mismatch::shorten;
 pub(crate) use wire::{Framed, Part, wire_prefix};
@@ -154,11 +156,10 @@ pub(crate) struct SchemaType {
     /// The replacement for `parse` in the node, if reading needs no compiled schema. No worker
     /// tries it first.
     pub(crate) parse_for_reading: Option<ParseSchema>,
-    /// The longest JSON text that the node encodes itself. A worker encodes the others.
-    pub(crate) max_inline_bytes: usize,
 }
 
 impl SchemaType {
+    /// Returns whether the node has the compiled schema. Otherwise only a worker can encode values.
     pub(crate) fn is_compiled_in_node(&self) -> bool {
         self.parse_for_reading.is_none()
     }
@@ -199,7 +200,7 @@ pub(crate) fn max_json_len(data: &[u8]) -> usize {
 }
 
 /// Reports the steps and the memory that a JSON text needs as a tree, before it is parsed.
-pub(crate) fn reserve_tree(json: &[u8]) -> Result<(), Stop> {
+fn reserve_tree(json: &[u8]) -> Result<(), Stop> {
     work::spend(json.len())?;
     let size = tree_bytes(json);
     work::allocate(size)?;

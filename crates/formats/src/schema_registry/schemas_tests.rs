@@ -203,7 +203,7 @@ fn schemas_of(size: usize) -> Vec<(&'static str, String)> {
     let list = |item: &dyn Fn(usize) -> String| (1..=20).map(item).collect::<Vec<_>>();
     let types =
         list(&|n| format!(r#"{{"name":"f{n}","type":{{"type":"fixed","name":"T{n}","size":1}}}}"#));
-    let fields = list(&|n| format!("int32 f{n} = {n};")).concat();
+    let messages = list(&|n| format!("message M{n} {{}}")).concat();
     let types = types.join(",");
     vec![
         (
@@ -212,7 +212,7 @@ fn schemas_of(size: usize) -> Vec<(&'static str, String)> {
         ),
         (
             "PROTOBUF",
-            format!("syntax = 'proto3'; package {name}; message M {{ {fields} }}"),
+            format!("syntax = 'proto3'; package {name}; {messages}"),
         ),
     ]
 }

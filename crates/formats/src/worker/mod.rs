@@ -7,8 +7,7 @@
 //! |---|---|
 //! | compiling an Avro or Protobuf schema | in a worker, and again in the node if it stayed within the limits |
 //! | compiling a JSON Schema, and validating | only in a worker |
-//! | encoding a Protobuf value | in a worker, unless it is small |
-//! | encoding Avro, and all decoding | in the node, within a [`sluice_runtime::work::Allowance`] |
+//! | encoding Avro and Protobuf, and all decoding | in the node, within a [`sluice_runtime::work::Allowance`] |
 //!
 //! ```text
 //!   pool.rs      the node's side: starts workers, and repeats work whose worker has died

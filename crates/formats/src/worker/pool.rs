@@ -59,10 +59,10 @@ pub(crate) struct Source {
 impl Source {
     /// Returns its bytes if the node must keep it for workers that encode values, and otherwise 0.
     pub(crate) fn kept_bytes(&self) -> usize {
-        match self.schema_type.max_inline_bytes {
-            usize::MAX => 0,
-            _ => self.documents.iter().map(Document::bytes).sum(),
+        if self.schema_type.is_compiled_in_node() {
+            return 0;
         }
+        self.documents.iter().map(Document::bytes).sum()
     }
 }
 

@@ -55,26 +55,17 @@ async fn a_mismatch_is_refused_without_its_explanation_if_that_does_not_fit() {
 
 #[tokio::test]
 async fn a_value_that_needs_too_much_memory_is_refused_with_the_limit() {
-    let proto = "syntax = 'proto3'; import 'google/protobuf/struct.proto';
-                 message A { google.protobuf.Struct s = 1; }";
-    let registry = serve(&[("PROTOBUF", proto.to_owned())], 60).await;
-    let any = serializer(&registry, Format::Protobuf, 1).await;
-    let numbers = |count| json!({"s": {"a": vec![1.0; count]}});
-    let refused = write(&any, &numbers(50_000)).await;
+    let registry = serve(&[("JSON", json!({"type": "array"}).to_string())], 60).await;
+    let lists = serializer(&registry, Format::JsonSchema, 1).await;
+    let nested = |count| json!(vec![[[[0]]]; count]);
+    let refused = write(&lists, &nested(100_000)).await;
     assert_eq!(
         refused,
         Err(Error::TooLarge {
             limit: MEMORY_BYTES
         })
     );
-
-    let value = numbers(2_000);
-    let headers = RecordHeaders::empty();
-    assert!(any.needs_worker(value.to_string().as_bytes(), headers, 1 << 20));
-    let written = write(&any, &value).await.unwrap().unwrap();
-    let (_, schemas) = fetch(&registry, &written, headers).await;
-    let read = read_value(&schemas, Format::Protobuf, &written, headers);
-    assert_eq!(read["value"], value);
+    assert!(write(&lists, &nested(2_000)).await.unwrap().is_ok());
 }
 
 #[tokio::test]

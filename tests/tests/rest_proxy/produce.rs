@@ -276,6 +276,53 @@ async fn schemas_come_in_the_request_or_by_id() {
 }
 
 #[tokio::test]
+async fn each_record_of_version_3_has_its_own_outcome_whatever_its_neighbours_are() {
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .env("SLUICE_LIMITS__SCHEMA_BYTES", "32MiB")
+        .env("SLUICE_SCHEMA_REGISTRY__TIMEOUT", "25s")
+        .env("SLUICE_SCHEMA_REGISTRY__URL", registry.url());
+    let node = node.start().await;
+    let topic = unique("neighbours");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let schema = json!({"$schema": "http://json-schema.org/draft-07/schema#", "type": "array"});
+    let checked = |data: Value| json!({"value": {"data": data}});
+    let too_large_for_a_worker = json!(vec![[[[[[[0]]]]]]; 60_000]);
+    let records = [
+        json!({"value": {"type": "JSONSCHEMA", "schema": schema.to_string(), "data": [0]}}),
+        checked(json!("no array")),
+        checked(json!([1])),
+        json!({"value": {"type": "STRING", "data": "[2]"}}),
+        json!({"no_such_member": 1}),
+        checked(json!([3])),
+        checked(too_large_for_a_worker),
+        checked(json!([4])),
+    ];
+    let client = node.client();
+    let path = format!("/v3/clusters/any/topics/{topic}/records");
+    let request = client.request(Method::POST, &path);
+    let request = request.header("content-type", "application/json");
+    let body = String::from_iter(records.iter().map(Value::to_string));
+    let lines = request.body(body).send().await.unwrap();
+    let lines = lines.text().await.unwrap();
+    let offset = |line| serde_json::from_str::<Value>(line).unwrap()["offset"].clone();
+    let offsets = Value::from_iter(lines.lines().map(offset));
+    assert_eq!(offsets, json!([0, null, 1, 2, null, 3, null, 4]), "{lines}");
+    let stored = kafka.read_all(&topic).await.unwrap();
+    assert_eq!(stored.len(), 5, "refused records must not be written");
+    for (number, record) in stored.into_iter().enumerate() {
+        let value = record.value.unwrap();
+        let text = format!("[{number}]");
+        assert!(
+            value.ends_with(text.as_bytes()),
+            "{value:?} must hold {text}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn in_place_of_karapace_records_have_its_json() {
     let kafka = TestKafka::shared().await;
     let registry = TestSchemaRegistry::shared().await;

@@ -299,10 +299,15 @@ pub(super) async fn write_each(
         bytes_left: request.state().config.limits.body_bytes,
         headers_left: ProduceRequest::MAX_HEADERS,
     };
+    let mut parsed = Vec::new();
+    for text in texts {
+        parsed.push(batch.parse(text).await);
+    }
+    batch.convert_all(&mut parsed).await;
     let mut records = Vec::new();
     let mut prepared = Vec::new();
-    for text in texts {
-        prepared.push(batch.prepare(text).await.map(|(record, parts)| {
+    for converted in parsed {
+        prepared.push(batch.admit(converted).await.map(|(record, parts)| {
             records.push(record);
             parts
         }));
@@ -353,19 +358,30 @@ struct Batch<'a> {
     headers_left: usize,
 }
 
+/// A record, with the encodings and the subjects of its key and value.
+struct Parsed {
+    record: ProducerRecord,
+    encodings: [Encoding; 2],
+    subjects: [Option<String>; 2],
+}
+
 impl Batch<'_> {
-    /// Returns the converted record, and the descriptions of its key and value.
-    async fn prepare(&mut self, text: Bytes) -> Result<(ProducerRecord, [Value; 2]), Problem> {
+    fn check_deadline(&self) -> Result<(), Problem> {
         if self.request.times().work_deadline.remaining().is_zero() {
             return Err(kafka_timeout());
         }
+        Ok(())
+    }
+
+    /// Parses a record, and finds or registers its schemas.
+    async fn parse(&mut self, text: Bytes) -> Result<Parsed, Problem> {
+        self.check_deadline()?;
         let sent: SentRecord<'_> =
             serde_json::from_slice(&text).map_err(|error| invalid_body(&error))?;
         let data = |part: &Option<SentPart<'_>>| {
             Some(text.slice_ref(part.as_ref()?.data?.get().as_bytes()))
         };
         let headers = decode_headers(sent.headers)?;
-        let header_count = headers.len();
         let record = ProducerRecord {
             key: data(&sent.key),
             value: data(&sent.value),
@@ -385,18 +401,70 @@ impl Batch<'_> {
         }
         let key = sources[0].register(request).await?;
         let value = sources[1].register(request).await?;
-        let encodings = [key, value];
-        let converter = self.converter.as_mut().map_err(|problem| problem.clone())?;
-        let converting = convert(self.request, converter, self.topic, encodings, &mut records);
-        if let Some((_, error)) = converting.await?.pop_first() {
-            return Err(record_problem(&error, self.topic));
+        Ok(Parsed {
+            record: records.pop().unwrap_or_default(),
+            encodings: [key, value],
+            subjects: [key_subject, value_subject],
+        })
+    }
+
+    /// Replaces the texts of the records by their bytes. Neighbours with the same encodings are
+    /// converted together, because a call of a worker process costs more than a small record.
+    async fn convert_all(&mut self, parsed: &mut [Result<Parsed, Problem>]) {
+        let runs = parsed.chunk_by_mut(|left, right| match (left, right) {
+            (Ok(left), Ok(right)) => left.encodings == right.encodings,
+            _ => false,
+        });
+        for run in runs {
+            if run.len() > 1 && self.convert_together(run).await.is_ok() {
+                continue;
+            }
+            // One record can exceed a limit for all of them, which must not fail the others.
+            for single in run.chunks_mut(1) {
+                if let Err(problem) = self.convert_together(single).await {
+                    single[0] = Err(problem);
+                }
+            }
         }
-        let record = records.pop().unwrap_or_default();
+    }
+
+    /// Converts records that have the same encodings. After an error, they are unchanged.
+    async fn convert_together(
+        &mut self,
+        run: &mut [Result<Parsed, Problem>],
+    ) -> Result<(), Problem> {
+        let Some(&Ok(Parsed { encodings, .. })) = run.first() else {
+            return Ok(());
+        };
+        self.check_deadline()?;
+        let converter = self.converter.as_mut().map_err(|problem| problem.clone())?;
+        let mut records = Vec::from_iter(run.iter().flatten().map(|it| it.record.clone()));
+        let refused = convert(self.request, converter, self.topic, encodings, &mut records).await?;
+        for (parsed, record) in run.iter_mut().flatten().zip(records) {
+            parsed.record = record;
+        }
+        for (index, error) in refused {
+            run[index] = Err(record_problem(&error, self.topic));
+        }
+        Ok(())
+    }
+
+    /// Counts a converted record against the limits of the batch. Returns it with the descriptions
+    /// of its key and value.
+    async fn admit(
+        &mut self,
+        converted: Result<Parsed, Problem>,
+    ) -> Result<(ProducerRecord, [Value; 2]), Problem> {
+        let Parsed {
+            record,
+            encodings: [key, value],
+            subjects: [key_subject, value_subject],
+        } = converted?;
         let size = payload_bytes(&record);
         let left = self
             .bytes_left
             .checked_sub(size)
-            .zip(self.headers_left.checked_sub(header_count));
+            .zip(self.headers_left.checked_sub(record.headers.len()));
         (self.bytes_left, self.headers_left) = left.ok_or_else(|| {
             Problem::new(
                 Code::BodyTooLarge,

@@ -79,7 +79,7 @@ pub(super) fn json_dialect(server: RestServer) -> JsonDialect {
 }
 
 /// The format of the keys or of the values, with their schema.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Encoding {
     pub(super) format: Format,
     pub(super) schema: Option<SchemaId>,

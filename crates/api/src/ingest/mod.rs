@@ -207,6 +207,7 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
             value_schema: SchemaChoice::default(),
             compression,
             is_async: false,
+            is_converted: false,
             records,
         };
         let enqueue = |part, freed| producers.enqueue(part, freed, deadline);

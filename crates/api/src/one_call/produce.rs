@@ -261,6 +261,7 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
         value_schema: choose_schema(message.value_schema, message.value_message_type),
         compression: Compression::None,
         is_async: false,
+        is_converted: false,
         records: vec![ProducerRecord {
             key: key.filter(|_| !message.key.is_null()).map(slice),
             is_key_base64: message.key_encoding.is_some(),

@@ -110,6 +110,7 @@ impl Input for Produce {
                 .compression
                 .map_or(default_compression, |chosen| chosen.0),
             is_async: query.is_async.is_some_and(|flag| flag.0),
+            is_converted: false,
             records: body.records,
         };
         Ok(Self {

@@ -217,6 +217,7 @@ fn group_by_topic(
                 value_schema: settings.value_schema.clone(),
                 compression: settings.compression,
                 is_async: false,
+                is_converted: false,
                 records: Vec::new(),
             });
         }

@@ -78,6 +78,7 @@ pub(super) async fn find_refusal(
         value_schema: value.choice(),
         compression: Compression::None,
         is_async: false,
+        is_converted: false,
         records: std::mem::take(records),
     };
     let dialect = json_dialect(request.state().config.rest_proxy.effective_server());

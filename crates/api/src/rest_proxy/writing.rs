@@ -201,13 +201,13 @@ pub(super) async fn send(
     }
     let part_of = |records| ProduceRequest {
         topic: topic.clone(),
-        // With this format, bytes are written unchanged.
         key_format: Some(Format::Json),
         value_format: Format::Json,
         key_schema: SchemaChoice::default(),
         value_schema: SchemaChoice::default(),
         compression: request.state().config.defaults.compression,
         is_async: false,
+        is_converted: true,
         records,
     };
     let enqueue = |records, freed| producers.enqueue(part_of(records), freed, deadline);

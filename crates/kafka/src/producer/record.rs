@@ -61,6 +61,9 @@ pub struct ProduceRequest {
     /// Whether the client can send its next request before Kafka has acknowledged this one. If both
     /// are asynchronous, their records keep their order.
     pub is_async: bool,
+    /// Whether a [`Converter`](super::Converter) has already turned the keys and values into bytes
+    /// for this topic. They are then written unchanged, and not checked again.
+    pub is_converted: bool,
     /// The records, in the order in which they are written.
     pub records: Vec<ProducerRecord>,
 }
@@ -81,6 +84,9 @@ impl ProduceRequest {
         principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<(Serializer, Serializer), sluice_formats::Error> {
+        if self.is_converted {
+            return Ok((Serializer::unchanged(), Serializer::unchanged()));
+        }
         let key = (self.key_format, &self.key_schema);
         let value = (self.value_format, &self.value_schema);
         let registry =

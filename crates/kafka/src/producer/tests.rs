@@ -75,6 +75,7 @@ fn produce_request(values: impl IntoIterator<Item = String>) -> ProduceRequest {
         value_schema: Default::default(),
         compression: Compression::None,
         is_async: false,
+        is_converted: false,
         records: values.into_iter().map(record).collect(),
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_kafka::Error as KafkaError;
+use sluice_kafka::client::CHUNK_LEN;
 use sluice_types::{
     Offset, Offsets, PartitionMap, Partitions, QueueGroup, QueueStart, TopicPartition,
 };
@@ -228,7 +229,11 @@ impl Group {
         if offsets.is_empty() {
             return queue.read_group_members().await;
         }
-        self.commit(queue, offsets, relation).await
+        // Unlike a handover, this need not be stored all at once.
+        for chunk in Vec::from_iter(offsets.chunks(CHUNK_LEN)) {
+            self.commit(queue, chunk, relation).await?;
+        }
+        Ok(())
     }
 }
 

@@ -15,7 +15,7 @@ use crate::Error;
 
 /// The most partitions in a list that librdkafka searches. The search then costs about as much as its
 /// other work, and fewer would need more round trips.
-pub(crate) const CHUNK_LEN: usize = 500;
+pub const CHUNK_LEN: usize = 500;
 
 /// Makes a librdkafka list of these partitions.
 pub(crate) fn partition_list(partitions: &Partitions) -> TopicPartitionList {

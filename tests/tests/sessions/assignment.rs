@@ -394,6 +394,28 @@ async fn partitions_that_are_read_from_their_end_are_assigned_within_a_moment() 
 }
 
 #[tokio::test]
+async fn a_commit_of_assigned_partitions_replaces_what_somebody_else_has_just_committed() {
+    let subscribed = TestTopic::create(1).await;
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 1).await;
+    topic.write(1, 2).await;
+    let session = subscribed.subscribe(json!({})).await;
+    let assignment = json!({"topics": {topic.name(): [0, 1]}});
+    let client = topic.client();
+    client.assign(session.id(), assignment).await.expect(200);
+    session.read(3).await;
+    session.commit(json!({})).await.expect(200);
+
+    let kafka = topic.kafka();
+    let replaced = kafka.commit(session.group(), topic.name(), [(1, 1)]);
+    replaced.await.unwrap();
+    session.commit(json!({})).await.expect(200);
+
+    let committed = kafka.committed(session.group(), topic.name()).await;
+    assert_eq!(committed.unwrap(), [(0, 1), (1, 2)].into());
+}
+
+#[tokio::test]
 async fn auto_commit_stores_every_assigned_position_at_the_start_and_at_the_end() {
     let subscribed = TestTopic::create(1).await;
     let topic = TestTopic::create(2).await;

@@ -122,9 +122,13 @@ pub(in crate::session) fn start(
         Commit::Offsets(_) | Commit::Held(_) | Commit::Incremented(_)
     );
     let log_ends = is_plain.then(|| log_ends(setup, member, &offsets, deadline));
-    // Offsets that the client has named are always sent.
+    // Offsets that the client has named are always sent. So are those of assigned partitions, whose
+    // commits anybody can have replaced.
+    let is_subscribed = !member.state.is_manual();
     let committing = match commit.what {
-        Commit::Cursor(_) | Commit::Delivered => member.commit_changes(offsets, deadline.instant()),
+        Commit::Cursor(_) | Commit::Delivered if is_subscribed => {
+            member.commit_changes(offsets, deadline.instant())
+        }
         _ => member.commit(offsets, deadline.instant()),
     };
     Some(Box::pin(async move {

@@ -304,8 +304,8 @@ async fn a_member_may_repeat_an_old_offset_of_another_members_partition_but_not_
         commit(&leftover_beside_progress).await.expect(200);
     }
     for refused in [
-        vec![at(own, 5), at(foreign, 1)],
         vec![at(foreign, 0)],
+        vec![at(own, 5), at(foreign, 1)],
         vec![at(foreign, 4)],
         vec![at(own, 6), at(foreign, -1)],
         vec![at(own, 1), at(foreign, 1)],

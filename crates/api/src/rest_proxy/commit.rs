@@ -99,7 +99,8 @@ impl OwnerCall for SentOffsets {
                 Some(stored) => stored,
                 None => stored_offsets(&here, &sent).await?,
             };
-            let leftovers = leftovers(session.handle().previous_commit(), &committed, &stored);
+            let previous = session.handle().previous_commit();
+            let leftovers = leftovers(previous, &sent, &committed, &stored);
             result = require_reached(&remaining, &stored, &leftovers);
         }
         session.handle().remember_commit(AnsweredCommit {
@@ -134,10 +135,16 @@ async fn stored_offsets(here: &Here<'_, ToInstance>, sent: &Offsets) -> Result<O
 /// them, and so undo the commits of the partitions' owners. Refusing them would fail all its commits
 /// after a rebalance. So only a new offset is refused. A client that wants to move its group back gets
 /// the same refusal when it tries again, because it makes no progress in its own partitions.
-fn leftovers(previous: AnsweredCommit, committed: &Offsets, stored: &Offsets) -> Offsets {
+fn leftovers(
+    previous: AnsweredCommit,
+    sent: &Offsets,
+    committed: &Offsets,
+    stored: &Offsets,
+) -> Offsets {
     let mut own = committed.iter();
     let advances = own.any(|(at, new)| Some(new) > stored.get(&at));
-    if previous.is_confirmed || advances {
+    let is_repeat = previous.is_confirmed && previous.offsets == *sent && !committed.is_empty();
+    if advances || is_repeat {
         previous.offsets
     } else {
         Offsets::new()

@@ -3,12 +3,12 @@
 //! Its dead-letter topic still has copies of their records, and a `deny` for a topic must keep covering
 //! them.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sluice_types::{QueueSpec, TopicName};
+use sluice_types::{PrincipalName, QueueSpec, TopicName};
 
-/// Beyond this number, the oldest sources are forgotten. Short-lived queues must not fill the registry.
+/// Short-lived queues must not fill the registry.
 const MAX_SOURCES: usize = 20_000;
 
 /// A topic whose records a queue may have copied to a dead-letter topic.
@@ -16,11 +16,13 @@ const MAX_SOURCES: usize = 20_000;
 pub struct FormerSource {
     pub topic: TopicName,
     pub dead_letter_topic: TopicName,
+    /// The principal that had created the queue.
+    creator: Option<PrincipalName>,
 }
 
 /// The oldest comes first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct FormerSources(VecDeque<FormerSource>);
+pub(super) struct FormerSources(Vec<FormerSource>);
 
 impl FormerSources {
     pub(super) fn iter(&self) -> impl Iterator<Item = &FormerSource> {
@@ -28,7 +30,12 @@ impl FormerSources {
     }
 
     /// Adds the sources that a queue has lost. `new` is `None` if it was deleted.
-    pub(super) fn note_change(&mut self, old: &QueueSpec, new: Option<&QueueSpec>) {
+    pub(super) fn note_change(
+        &mut self,
+        creator: Option<&PrincipalName>,
+        old: &QueueSpec,
+        new: Option<&QueueSpec>,
+    ) {
         let dead_letter_topic = &old.dead_letter_topic;
         let kept = new.filter(|new| new.dead_letter_topic == *dead_letter_topic);
         let is_lost = |topic: &TopicName| {
@@ -38,13 +45,33 @@ impl FormerSources {
             known.dead_letter_topic != *dead_letter_topic || !is_lost(&known.topic)
         });
         for topic in old.topics.iter().filter(|topic| is_lost(topic)) {
-            self.0.push_back(FormerSource {
+            self.0.push(FormerSource {
                 topic: topic.clone(),
                 dead_letter_topic: dead_letter_topic.clone(),
+                creator: creator.cloned(),
             });
         }
-        let excess = self.0.len().saturating_sub(MAX_SOURCES);
-        self.0.drain(..excess);
+        self.enforce_limit();
+    }
+
+    /// Forgets the oldest sources of the creator that has the most, so that it cannot push out those of
+    /// others. That is always enough: it has at least as many as were just added.
+    fn enforce_limit(&mut self) {
+        let mut excess = self.0.len().saturating_sub(MAX_SOURCES);
+        if excess == 0 {
+            return;
+        }
+        let mut counts = BTreeMap::new();
+        for source in &self.0 {
+            *counts.entry(&source.creator).or_insert(0) += 1;
+        }
+        let largest = counts.into_iter().max_by_key(|(_, count)| *count);
+        let largest = largest.and_then(|(creator, _)| creator.clone());
+        self.0.retain(|source| {
+            let is_forgotten = excess > 0 && source.creator == largest;
+            excess -= usize::from(is_forgotten);
+            !is_forgotten
+        });
     }
 }
 
@@ -67,23 +94,25 @@ mod tests {
     fn each_source_that_a_dead_letter_topic_loses_is_remembered_once() {
         let mut sources = FormerSources::default();
         let both = spec(&["a", "b"], "x");
-        sources.note_change(&both, Some(&both));
+        sources.note_change(None, &both, Some(&both));
         assert_eq!(pairs(&sources), []);
-        sources.note_change(&both, Some(&spec(&["a"], "x")));
+        sources.note_change(None, &both, Some(&spec(&["a"], "x")));
         assert_eq!(pairs(&sources), [("b", "x")]);
-        sources.note_change(&both, Some(&spec(&["a", "b"], "y")));
-        sources.note_change(&spec(&["a"], "y"), None);
+        sources.note_change(None, &both, Some(&spec(&["a", "b"], "y")));
+        sources.note_change(None, &spec(&["a"], "y"), None);
         assert_eq!(pairs(&sources), [("a", "x"), ("b", "x"), ("a", "y")]);
     }
 
     #[test]
-    fn the_oldest_sources_make_room() {
+    fn the_oldest_sources_of_the_creator_with_the_most_make_room() {
         let mut sources = FormerSources::default();
-        sources.note_change(&spec(&["oldest", "second"], "x"), None);
-        let names = Vec::from_iter((1..MAX_SOURCES).map(|number| number.to_string()));
+        let [quiet, busy]: [PrincipalName; 2] = ["quiet", "busy"].map(|it| it.parse().unwrap());
+        sources.note_change(Some(&quiet), &spec(&["cards"], "x"), None);
+        sources.note_change(Some(&busy), &spec(&["oldest", "second"], "y"), None);
+        let names = Vec::from_iter((2..MAX_SOURCES).map(|number| number.to_string()));
         let names = Vec::from_iter(names.iter().map(String::as_str));
-        sources.note_change(&spec(&names, "y"), None);
+        sources.note_change(Some(&busy), &spec(&names, "z"), None);
         assert_eq!(pairs(&sources).len(), MAX_SOURCES);
-        assert_eq!(pairs(&sources)[0], ("second", "x"));
+        assert_eq!(pairs(&sources)[..2], [("cards", "x"), ("second", "y")]);
     }
 }

@@ -287,12 +287,13 @@ impl Registry {
         if let QueueStatus::Active(old) = &before.status
             && self.active_version().get() >= 3
         {
-            match &self.queues.get(name).status {
-                QueueStatus::Active(new) => self.former_sources.note_change(old, Some(new)),
-                QueueStatus::Deleting(_) | QueueStatus::Missing => {
-                    self.former_sources.note_change(old, None);
-                }
-            }
+            let after = self.queues.get(name);
+            let new = match &after.status {
+                QueueStatus::Active(new) => Some(new.as_ref()),
+                QueueStatus::Deleting(_) | QueueStatus::Missing => None,
+            };
+            let creator = before.creator.as_ref();
+            self.former_sources.note_change(creator, old, new);
         }
         outcome.into()
     }

@@ -129,17 +129,11 @@ impl<'a> FilledTopic<'a> {
         }
     }
 
-    /// Reads all records with a new session. With `check`, each response is parsed and checked,
-    /// which takes time, and the result has the size of the records.
+    /// Reads all records with a new session.
     ///
     /// # Panics
     /// If records are missing.
-    pub(crate) async fn read_over_http(
-        &self,
-        node: &TestNode,
-        options: PollOptions,
-        check: bool,
-    ) -> ReadRun {
+    pub(crate) async fn read_over_http(&self, node: &TestNode, options: PollOptions) -> ReadRun {
         let options = PollOptions {
             min_record_bytes: self.record_bytes,
             ..options
@@ -149,13 +143,9 @@ impl<'a> FilledTopic<'a> {
         let mut first = None;
         let mut records = 0;
         let mut polls = 0;
-        let mut bytes = 0;
         while records < self.records {
             let came = poller.poll().await;
             assert!(came > 0, "no more records of {}", self.name);
-            if check {
-                bytes += poller.check();
-            }
             records += came;
             polls += 1;
             // The session had fetched the first records before the first poll, so the first
@@ -172,7 +162,6 @@ impl<'a> FilledTopic<'a> {
                 seconds,
                 cpu_seconds: (node_after - node_before).seconds(),
                 records: records - of_first,
-                bytes,
             },
             polls: polls - 1,
         }

@@ -89,8 +89,6 @@ pub(crate) struct ReadTopicResult {
     pub(crate) cpu_seconds: f64,
     /// The number of records in this period: all except the first ones.
     pub(crate) records: u64,
-    /// The size of the keys and values of all records.
-    pub(crate) bytes: u64,
 }
 
 /// An order for a process to keep idle librdkafka consumers.
@@ -161,19 +159,16 @@ pub(super) fn read_topic(task: &ReadTopicTask) -> ReadTopicResult {
     let this = std::process::id();
     let mut first = None;
     let mut records = 0;
-    let mut bytes = 0;
     while records < task.records {
-        let message = next_record(&consumer);
+        next_record(&consumer);
         first.get_or_insert_with(|| (Instant::now(), CpuTime::of(this)));
         records += 1;
-        bytes += (message.key_len() + message.payload_len()) as u64;
     }
     let (began, cost) = first.expect("there are records");
     ReadTopicResult {
         seconds: began.elapsed().as_secs_f64(),
         cpu_seconds: (CpuTime::of(this) - cost).seconds(),
         records: records - 1,
-        bytes,
     }
 }
 

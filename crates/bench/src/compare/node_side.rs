@@ -75,7 +75,7 @@ impl CompareBenchmark<'_> {
             max_bytes: 64 << 20,
             ..PollOptions::LONG_POLL
         };
-        let read = async || self.large.read_over_http(node, options, false).await;
+        let read = async || self.large.read_over_http(node, options).await;
         figures::of_reads(&self.repeat(read).await)
     }
 

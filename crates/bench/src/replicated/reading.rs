@@ -102,7 +102,7 @@ async fn read_rate(side: &mut Side, bootstrap: &str, topic: &FilledTopic<'_>) ->
     match side {
         Side::Node(build) => {
             let node = build.clone().bootstrap(bootstrap).start().await;
-            Some(topic.read_over_http(&node, POLLS, false).await.rate())
+            Some(topic.read_over_http(&node, POLLS).await.rate())
         }
         Side::Java(java) => {
             let task = JavaTask::Read {

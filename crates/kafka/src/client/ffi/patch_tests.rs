@@ -187,7 +187,9 @@ fn a_client_closes_after_a_failed_lookup_of_a_coordinator() {
         (producer.client().fetch_metadata(None, TIMEOUT)).unwrap();
 
         let wait = Duration::from_secs(2);
-        group_offsets(producer.client(), "billing", None, false, None, wait).unwrap_err();
+        let mut asked = TopicPartitionList::new();
+        asked.add_partition(TOPIC, 0);
+        group_offsets(producer.client(), "billing", &asked, false, None, wait).unwrap_err();
         assert!(ends_in_time(|| drop(producer)), "{error:?}");
     }
 }

@@ -82,6 +82,8 @@ async fn a_group_that_never_had_members_outlives_a_handover_and_a_takeover() {
     queue.ack(&queue.receive_count(2, json!({})).await).await;
     hand_over(&queue).await;
     assert_group_stays(&topic, &queue, 2).await;
+    let worker = queue.post("receive", queue.receive_body(&json!({}))).await;
+    assert!(worker.text.contains("stop its workers"), "{}", worker.text);
 
     let mut start = json!({"start": {"group": queue.name()}});
     let leftover = queue.configure(start.clone()).await;

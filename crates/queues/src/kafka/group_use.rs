@@ -37,13 +37,11 @@ impl KafkaStorage {
                 group,
                 protocol_type,
             }),
-            // A leftover worker may repeat the takeover whenever it starts.
-            _ if change.spec.group != QueueGroup::Own => {
-                if !change.is_recovery() && self.is_just_handed_over(partitions).await? {
-                    return Err(Error::HandedOver(self.queue.clone()));
-                }
-                Ok(())
+            // A leftover worker must stop, even if it repeats the takeover whenever it starts.
+            _ if !change.is_recovery() && self.is_just_handed_over(partitions.clone()).await? => {
+                Err(Error::HandedOver(self.queue.clone()))
             }
+            _ if change.spec.group != QueueGroup::Own => Ok(()),
             GroupKind::Consumers => Err(Error::ConsumerGroupExists(group)),
             GroupKind::OnlyOffsets => self.check_marks(change, partitions).await,
         }

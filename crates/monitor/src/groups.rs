@@ -509,8 +509,12 @@ impl Monitor {
         let backlogs = self.backlogs.lock();
         let mut found = Vec::new();
         for (id, lag) in &lags.value {
-            let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
             let has_sessions = served.contains(id);
+            // A queue that has taken the group over has alerts of its own.
+            if !has_sessions && self.registry().queue_of_group(id).is_some() {
+                continue;
+            }
+            let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
             let of_lag = lag.alert(has_sessions, is_large);
             let alerts = lag.alerts.iter().cloned().chain(of_lag);
             let alerts = alerts.map(|it| it.of_group(id));

@@ -258,6 +258,18 @@ async fn a_lag_has_the_age_of_records_that_were_written_before_the_node_saw_thei
     .await;
     assert_eq!(found["kind"], "no_sessions");
     assert_eq!(found["severity"], "info");
+
+    // A queue that takes the group over needs no sessions.
+    let queue = format!("/api/queues/{group}");
+    let takeover = json!({"topics": [topic], "start": {"group": group}});
+    let created = node.client().call(Method::PUT, &queue, takeover).await;
+    created.expect(200);
+    eventually(DEADLINE, "the group has no alert", async || {
+        let listed = admin.call(Method::GET, "/api/alerts", ()).await.expect(200);
+        let mut alerts = listed["alerts"].as_array().unwrap().iter();
+        !alerts.any(|it| it["kind"] == "no_sessions" && it["detail"] == found["detail"])
+    })
+    .await;
 }
 
 #[tokio::test]

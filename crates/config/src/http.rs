@@ -21,7 +21,7 @@ section! {
         /// Addresses beyond loopback need `access.kafka_logins`, `access.file` or `access.open`. Port 0 selects a free port.
         pub bind: Vec<SocketAddr> = addresses()
             .computed(
-                "`127.0.0.1:8080`, or `0.0.0.0:8080` with one of these three",
+                "`127.0.0.1:8080`, or `0.0.0.0:8080` with one of the `access` keys",
                 vec!["0.0.0.0:8080"],
             )
             .or_empty(),

@@ -261,7 +261,8 @@ async fn a_lag_has_the_age_of_records_that_were_written_before_the_node_saw_thei
 
     // A queue that takes the group over needs no sessions.
     let queue = format!("/api/queues/{group}");
-    let takeover = json!({"topics": [topic], "start": {"group": group}});
+    let start = json!({"group": group, "offsets": {&topic: {"0": 0, "1": 0}}});
+    let takeover = json!({"topics": [topic], "start": start});
     let created = node.client().call(Method::PUT, &queue, takeover).await;
     created.expect(200);
     eventually(DEADLINE, "the group has no alert", async || {

@@ -83,6 +83,7 @@ async fn a_group_that_never_had_members_outlives_a_handover_and_a_takeover() {
     hand_over(&queue).await;
     assert_group_stays(&topic, &queue, 2).await;
     let worker = queue.post("receive", queue.receive_body(&json!({}))).await;
+    let worker = worker.expect_problem(409, "consumer_group_exists");
     assert!(worker.text.contains("stop its workers"), "{}", worker.text);
 
     let mut start = json!({"start": {"group": queue.name()}});

@@ -5,10 +5,9 @@ use std::borrow::Cow;
 
 use num_bigint::{BigInt, Sign};
 
-use super::json_value::without_exponent;
 use super::schema::Decimal;
 use crate::SchemaMismatch;
-use crate::schema::JsonValue;
+use crate::schema::{JsonValue, without_exponent};
 
 /// The maximum number of bytes in a decimal. Converting more of them to digits takes long.
 const MAX_BYTES: usize = 1024;

@@ -274,10 +274,11 @@ impl Decoder<'_> {
     fn write_timestamp(&mut self, (seconds, nanos): (i64, i32)) -> Result<(), Reason> {
         /// The years 1 to 9999.
         const SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
-        if !SECONDS.contains(&seconds) {
+        let timestamp = Timestamp { seconds, nanos }.normalized();
+        if !SECONDS.contains(&timestamp.seconds) {
             return Err(no_json_form("timestamp out of range"));
         }
-        write_string(self.out, &Timestamp { seconds, nanos }.to_string());
+        write_string(self.out, &timestamp.to_string());
         Ok(())
     }
 
@@ -288,7 +289,9 @@ impl Decoder<'_> {
         if seconds.unsigned_abs() > MAX_SECONDS || nanos.unsigned_abs() > MAX_NANOS {
             return Err(no_json_form("duration out of range"));
         }
-        write_string(self.out, &Duration { seconds, nanos }.to_string());
+        // Otherwise the library takes the sign from either part.
+        let duration = Duration { seconds, nanos }.normalized();
+        write_string(self.out, &duration.to_string());
         Ok(())
     }
 

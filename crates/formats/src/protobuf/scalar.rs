@@ -2,7 +2,7 @@
 //! writes: every number also as a string, an enum also as a number, and two alphabets of base64.
 
 use std::fmt::Display;
-use std::num::ParseIntError;
+use std::num::{ParseFloatError, ParseIntError};
 use std::str::FromStr;
 
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -76,40 +76,46 @@ where
         JsonValue::String(text) => text.parse().map_err(invalid),
         JsonValue::Number(number) => match number.value.as_i128() {
             Some(integer) => T::try_from(integer).map_err(invalid),
-            None => integer_from_double(json.as_f64().unwrap_or_default()),
+            None => integer_from_double(json),
         },
         _ => Err(wrong_type(json, expected)),
     }
 }
 
 /// Converts a number such as `10.0` or `1e3`.
-fn integer_from_double<T: TryFrom<i128>>(number: f64) -> Result<T, SchemaMismatch> {
-    let has_64_bits = size_of::<T>() == size_of::<i64>();
-    if has_64_bits && number.abs() >= MAX_EXACT {
+fn integer_from_double<T: TryFrom<i128>>(json: &JsonValue<'_>) -> Result<T, SchemaMismatch> {
+    if json.as_f64().is_some_and(|it| it.abs() >= MAX_EXACT) {
         let message = "is out of range, or would be rounded: send all its digits";
         return Err(SchemaMismatch::new(message));
     }
-    if number.fract() != 0.0 {
-        return Err(invalid("expected integer value"));
-    }
-    T::try_from(number as i128).map_err(|_| invalid(FLOAT_OUT_OF_RANGE))
+    let integer = json.as_integer();
+    let integer = integer.ok_or_else(|| invalid("expected integer value"))?;
+    T::try_from(integer.into()).map_err(|_| invalid(FLOAT_OUT_OF_RANGE))
 }
 
 fn parse_double(json: &JsonValue<'_>) -> Result<f64, SchemaMismatch> {
     let expected = || wrong_type(json, "a 64-bit floating point value");
     match json {
-        JsonValue::String(text) => text.parse().map_err(invalid),
+        JsonValue::String(text) => parse_floating_text(text),
         _ => json.as_f64().ok_or_else(expected),
     }
 }
 
+/// Takes digits, or a name such as `Infinity`. Digits never become infinite.
+fn parse_floating_text<T>(text: &str) -> Result<T, SchemaMismatch>
+where
+    T: FromStr<Err = ParseFloatError> + Into<f64> + Copy,
+{
+    let number: T = text.parse().map_err(invalid)?;
+    if number.into().is_infinite() && text.bytes().any(|byte| byte.is_ascii_digit()) {
+        return Err(SchemaMismatch::new("is out of range"));
+    }
+    Ok(number)
+}
+
 fn parse_float(json: &JsonValue<'_>) -> Result<f32, SchemaMismatch> {
     if let Some(text) = json.as_str() {
-        let wide: f64 = text.parse().map_err(invalid)?;
-        if wide.is_finite() && (wide as f32).is_infinite() {
-            return Err(SchemaMismatch::new("is out of range"));
-        }
-        return text.parse().map_err(invalid);
+        return parse_floating_text(text);
     }
     let expected = || wrong_type(json, "a 32-bit floating point value");
     // It is rounded first, because the JSON of the largest float is a little larger than that float.

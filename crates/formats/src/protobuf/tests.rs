@@ -1,6 +1,6 @@
 //! Tests what the records of real serializers do not show: options, refusals and limits.
 
-use prost_reflect::prost::encoding::bytes;
+use prost_reflect::prost::encoding::{bytes, int32, int64};
 use serde_json::{Value, json};
 use sluice_types::ProtobufNames;
 
@@ -95,6 +95,13 @@ fn a_value_that_does_not_fit_is_refused_with_its_path() {
             "it is not valid: multiple fields",
         ),
         (&order, r#"{"weight": "1e39"}"#, "weight is out of range"),
+        (&order, r#"{"weight": "1e999"}"#, "weight is out of range"),
+        (&order, r#"{"orderId": 1e-400}"#, "orderId is not valid"),
+        (
+            &order,
+            r#"{"orderId": 4503599627370497.5}"#,
+            "orderId is not valid",
+        ),
         (
             &order,
             r#"{"orderId": 1, "order_id": 2}"#,
@@ -123,6 +130,30 @@ fn the_largest_numbers_are_written_as_they_are_read() {
     let data = encode(&*order, None, largest).unwrap();
     let read = decode(&*order, &data, ProtobufJson::default()).unwrap();
     assert_eq!(read, serde_json::from_str::<Value>(largest).unwrap());
+}
+
+#[test]
+fn a_negative_zero_keeps_its_sign() {
+    let number = schema(r#"syntax = "proto3"; message A { float a = 1; }"#);
+    check_both_ways(&*number, &json!({"a": -0.0}), &[0x0d, 0, 0, 0, 0x80]);
+}
+
+#[test]
+fn the_nanoseconds_of_a_time_are_added_to_its_seconds() {
+    let times = schema(
+        r#"syntax = "proto3";
+        import "google/protobuf/duration.proto"; import "google/protobuf/timestamp.proto";
+        message A { google.protobuf.Duration span = 1; google.protobuf.Timestamp at = 2; }"#,
+    );
+    let read = |number, seconds, nanos| {
+        let mut time = Vec::new();
+        int64::encode(1, &seconds, &mut time);
+        int32::encode(2, &nanos, &mut time);
+        decode(&*times, &field(number, &time), ProtobufJson::default())
+    };
+    assert_eq!(read(1, 5, -1).unwrap(), json!({"span": "4.999999999s"}));
+    read(2, 253_402_300_799, 999_999_999).unwrap();
+    read(2, 253_402_300_799, 1_000_000_000).unwrap_err();
 }
 
 #[test]

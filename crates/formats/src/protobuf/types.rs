@@ -164,12 +164,10 @@ impl Message {
 }
 
 impl Field {
-    /// Returns whether a number, as it is on the wire, is the default. As in the library, -0.0 is.
+    /// Returns whether a number, as it is on the wire, is the default. -0.0 is not.
     pub(super) fn is_default(&self, bits: u64) -> bool {
-        use NumberKind::{Double, Enum, Float, Int32, Sint32, Uint32};
+        use NumberKind::{Enum, Int32, Sint32, Uint32};
         match self.kind {
-            Kind::Number(Double) => f64::from_bits(bits) == 0.0,
-            Kind::Number(Float) => f32::from_bits(bits as u32) == 0.0,
             Kind::Number(Int32 | Uint32 | Sint32 | Enum(_)) => bits as u32 == self.default as u32,
             _ => bits == self.default,
         }

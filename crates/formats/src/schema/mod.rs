@@ -4,6 +4,7 @@
 //! of [`Format`]. All of them share the schema id in a prefix or header (`wire.rs`), the caches,
 //! the fallback to base64, the worker processes, and the guard against panics (`guard.rs`).
 
+mod exact_number;
 mod guard;
 mod json_value;
 mod mismatch;
@@ -17,6 +18,7 @@ use sluice_runtime::work::{self, Stop};
 use sluice_types::{Format, ProtobufJson};
 
 use crate::JsonDialect;
+pub(crate) use exact_number::without_exponent;
 pub(crate) use guard::{decode_guarded, encode_guarded, parse_guarded, parse_on_thread};
 pub(crate) use json_value::{JsonObject, JsonTree, JsonValue, Member};
 pub use mismatch::SchemaMismatch;

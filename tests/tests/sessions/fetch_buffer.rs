@@ -268,6 +268,7 @@ async fn a_session_whose_reader_waits_for_a_distant_broker_fetches_more_at_a_tim
         let partitions = response.responses.iter().flat_map(|it| &it.partitions);
         let records = partitions.filter_map(|it| it.records.as_ref());
         let _ = report.send(records.map(|bytes| bytes.len()).sum::<usize>());
+        #[expect(clippy::disallowed_methods, reason = "this is the distance")]
         thread::sleep(ROUND_TRIP);
     });
 

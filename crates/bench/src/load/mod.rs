@@ -4,7 +4,6 @@ mod client;
 pub(crate) mod cost;
 mod following;
 pub(crate) mod overload;
-mod plot;
 pub(crate) mod scaling;
 mod window;
 mod workload;

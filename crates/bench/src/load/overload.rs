@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{LoadClient, Outcome};
 use super::limit_nodes;
-use super::plot::{self, Curve, Point};
 use super::window::{Counts, SharedCounts, Window};
 use super::workload::{PARTITIONS, Prepared, Workload, write_backlog};
 use crate::common::{DirectCluster, Table};
@@ -44,9 +42,6 @@ pub(crate) struct Options {
     /// The duration of each measurement in seconds
     #[arg(long, env = "BENCH_SECONDS", default_value_t = 15)]
     seconds: u64,
-    /// Also draws the results into this SVG file
-    #[arg(long)]
-    plot: Option<PathBuf>,
 }
 
 struct Case {
@@ -261,7 +256,6 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "idle after, s",
     ]);
     let per_second = |count: usize| format!("{:.0}", count as f64 / options.seconds as f64);
-    let mut curves = Vec::new();
     for case in CASES
         .iter()
         .filter(|case| case.name.contains(&options.only))
@@ -271,21 +265,18 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
             results.push(measure(kafka, &backlog, case, *clients, &options).await?);
         }
         let capacity = &results[0].counts;
-        let mut points = Vec::new();
         for (clients, result) in options.clients.iter().zip(&results) {
             let counts = &result.counts;
-            let point = Point {
-                offered: counts.requests() as f64 / capacity.served as f64,
-                useful: counts.records as f64 / capacity.records as f64,
-            };
+            let offered = counts.requests() as f64 / capacity.served as f64;
+            let useful = counts.records as f64 / capacity.records as f64;
             table.row([
                 case.name.to_owned(),
                 clients.to_string(),
                 per_second(counts.served),
                 per_second(counts.refused),
                 per_second(counts.failed),
-                format!("{:.1}", point.offered),
-                format!("{:.2}", point.useful),
+                format!("{offered:.1}"),
+                format!("{useful:.2}"),
                 result.stored_per_confirmed.clone(),
                 result.admin_probes.to_string(),
                 result.client_probes.to_string(),
@@ -293,16 +284,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
                 if result.was_stable { "no" } else { "yes" }.to_owned(),
                 format!("{:.1}", result.recovery.as_secs_f64()),
             ]);
-            points.push(point);
         }
-        curves.push(Curve {
-            name: case.name,
-            points,
-        });
     }
     println!("{table}");
-    if let Some(path) = &options.plot {
-        plot::draw(path, &curves).map_err(Error::io(format!("draw {}", path.display())))?;
-    }
     Ok(())
 }

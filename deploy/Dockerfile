@@ -4,7 +4,7 @@
 #
 # Run it with a read-only root file system, and with cluster.data_dir on a volume at /var/lib/sluice.
 
-ARG RUST=1.95.0
+ARG RUST=1.100.1
 # With a newer Debian, the program would need a newer glibc than deploy/release/portable allows.
 FROM rust:${RUST}-bookworm AS build
 ARG RUST

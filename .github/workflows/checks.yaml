@@ -21,27 +21,16 @@ jobs:
     timeout-minutes: 150
     # .ci/run installs Debian's packages. Without an init process, killed nodes would stay as zombies.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with:
-          go-version: "1.26"
-          cache: false
-      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
-        with:
-          node-version: 20
-      - name: Install Java, Maven and Python
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          rustup component add clippy rustfmt
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends openjdk-17-jdk-headless maven python3-pip python3-venv
+      - uses: ./.github/actions/toolchains
+      - run: rustup component add clippy rustfmt
       - run: .ci/run
       - name: Keep the logs of failed tests
         if: failure()

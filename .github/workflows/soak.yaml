@@ -29,7 +29,7 @@ jobs:
           - { target: stream-clients, debian: chromium nginx-light }
           - { target: serializers }
           - { target: senders, debian: prometheus-alertmanager syslog-ng-mod-http }
-          - { target: rest-clients, debian: haproxy, conda: python=3.12 }
+          - { target: rest-clients, debian: haproxy }
           - { target: generated-clients }
           - { target: runtimes }
           - { target: fluent-bit }
@@ -40,39 +40,27 @@ jobs:
     timeout-minutes: 330
     # The same system as in checks.yaml.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
           # `make skew` builds the last release.
           fetch-depth: 0
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+      - uses: ./.github/actions/toolchains
         with:
-          go-version: "1.26"
-          cache: false
-      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
-        with:
-          node-version: 20
+          conda: ${{ matrix.conda }}
       - name: Install Debian's packages
+        if: matrix.debian
         env:
           DEBIAN_FRONTEND: noninteractive
-          PACKAGES: openjdk-17-jdk-headless maven python3-pip python3-venv ${{ matrix.debian }}
+          PACKAGES: ${{ matrix.debian }}
         run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
           echo "$PACKAGES" | xargs apt-get install -y -qq --no-install-recommends
-      - name: Install conda-forge's packages
-        if: matrix.conda
-        uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-        with:
-          micromamba-root-path: /opt/micromamba
-          environment-name: soak
-          create-args: --channel conda-forge ${{ matrix.conda }}
-          init-shell: none
       # Neither Debian nor conda-forge has it.
       - name: Install Fluent Bit from its makers' repository
         if: matrix.target == 'fluent-bit'
@@ -83,7 +71,7 @@ jobs:
           apt-get update -qq
           apt-get install -y -qq --no-install-recommends fluent-bit=5.1.1
           ln -s /opt/fluent-bit/bin/fluent-bit /usr/local/bin/
-      - run: PATH="/opt/micromamba/envs/soak/bin:$PATH" make ${{ matrix.target }}
+      - run: make ${{ matrix.target }}
       - name: Keep the logs of failed tests
         if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

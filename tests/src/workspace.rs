@@ -27,16 +27,11 @@ pub fn target_dir() -> PathBuf {
 /// Returns the cargo profile that this process was built with. `test` counts as `dev`, because both
 /// have the same folder.
 pub(crate) fn profile() -> String {
-    // target[/triple]/<profile>/deps/<test> or target[/triple]/<profile>/<binary>
+    // Tests lie below target[/triple]/<profile>/build, and programs lie beside that folder.
     let exe = env::current_exe().unwrap_or_default();
     let folder = exe
         .ancestors()
-        .skip(1)
-        .find(|folder| {
-            !folder
-                .file_name()
-                .is_some_and(|name| name == "deps" || name == "examples")
-        })
+        .find(|folder| folder.join("build").is_dir())
         .and_then(Path::file_name)
         .map(|name| name.to_string_lossy().into_owned());
     match folder.as_deref() {

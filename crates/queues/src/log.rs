@@ -124,15 +124,16 @@ pub(crate) struct Snapshot {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    let encoded = postcard::to_extend(value, vec![VERSION]);
-    encoded.expect("these types can be encoded").into()
+    let mut encoded = vec![VERSION];
+    postcard::to_extend(value, &mut encoded).expect("these types can be encoded");
+    encoded.into()
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     let reason = match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
-            Ok((value, [])) => return Ok(value),
-            _ => "it has a record that this version of Sluice does not know".to_owned(),
+        Some((&VERSION, rest)) => match postcard::from_bytes_exact(rest) {
+            Ok(value) => return Ok(value),
+            Err(_) => "it has a record that this version of Sluice does not know".to_owned(),
         },
         other => {
             let found = other.map_or(0, |it| *it.0);

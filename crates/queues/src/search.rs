@@ -156,7 +156,7 @@ impl SearchCursor {
 
 impl fmt::Display for SearchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = postcard::to_extend(self, Vec::new()).map_err(|_| fmt::Error)?;
+        let bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
 }

@@ -387,7 +387,7 @@ impl<U> Drop for Reservation<U> {
 
 /// Changes a counter if `more` allows it. Returns its value before.
 fn add(counter: &AtomicU64, more: impl FnMut(u64) -> Option<u64>) -> Result<u64, BudgetExhausted> {
-    let added = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+    let added = counter.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     added.map_err(|_| BudgetExhausted)
 }
 

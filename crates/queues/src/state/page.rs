@@ -219,7 +219,7 @@ impl Page {
             earliest: first.at,
             latest: last.at,
             slots: entries.iter().map(slot).collect::<Option<_>>()?,
-            id_rests: postcard::to_extend(&id_rests, Vec::new()).ok()?.into(),
+            id_rests: postcard::to_vec(&id_rests).ok()?.into(),
             keys: PageKeys::of(entries, kind, order),
             first_failures,
         })

@@ -251,8 +251,7 @@ function basicAuthorization({ user, password, token }: ClientOptions): string | 
   if (token !== undefined) throw new TypeError("give either user and password, or token");
   if (!user || !password) throw new TypeError("user and password are both required, and must not be empty");
   if (user.includes(":")) throw new TypeError("user must have no colon, because HTTP Basic cannot carry it");
-  // `btoa` takes one character for each byte.
-  return `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
+  return `Basic ${new TextEncoder().encode(`${user}:${password}`).toBase64()}`;
 }
 
 const logToConsole: Log = (message, ...cause) => console.warn(`sluice: ${message}`, ...cause);

@@ -30,21 +30,8 @@ export const mayHaveLongInteger = (text: string) => SIXTEEN_DIGITS.test(text) &&
 /** Like `JSON.parse`, but an integer beyond 2^53 is a `bigint`. The text must be valid. */
 export function parse(text: string): Json {
   if (!mayHaveLongInteger(text)) return JSON.parse(text);
-  const prefix = placeholder();
-  let marked = "";
-  let copied = 0;
-  for (let start = 0; start < text.length; ) {
-    const end = endOfToken(text, start);
-    const token = text.slice(start, end);
-    if (INTEGER.test(token) && !Number.isSafeInteger(Number(token))) {
-      marked += `${text.slice(copied, start)}"${prefix}${token}"`;
-      copied = end;
-    }
-    start = end;
-  }
-  if (!marked) return JSON.parse(text);
-  return JSON.parse(marked + text.slice(copied), (_, value) =>
-    typeof value === "string" && value.startsWith(prefix) ? BigInt(value.slice(prefix.length)) : value,
+  return JSON.parse(text, (_, value, { source = "" }) =>
+    INTEGER.test(source) && !Number.isSafeInteger(value) ? BigInt(source) : value,
   );
 }
 
@@ -66,7 +53,7 @@ export function itemsOf(text: string): string[] {
   const items: string[] = [];
   let depth = 0;
   let itemStart = 0;
-  for (let start = 0; start < text.length; ) {
+  for (let start = 0; start < text.length;) {
     const first = text.charAt(start);
     const end = endOfToken(text, start);
     if (depth === 1) itemStart = start;

@@ -4,8 +4,6 @@ import { stringify } from "./json.js";
 import { Origin } from "./origin.js";
 import type { Header, Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders } from "./types.js";
 
-/** How many bytes `toBase64` passes as the arguments of one call. */
-const CHUNK_BYTES = 8_192;
 const KEY_DECODER = new TextDecoder();
 const RECORD_FIELDS = [
   "topic",
@@ -18,21 +16,6 @@ const RECORD_FIELDS = [
   "timestamp",
   "delay_ms",
 ];
-
-function fromBase64(text: string): Uint8Array {
-  const characters = atob(text);
-  const bytes = new Uint8Array(characters.length);
-  for (let index = 0; index < bytes.length; index++) bytes[index] = characters.charCodeAt(index);
-  return bytes;
-}
-
-function toBase64(bytes: Uint8Array): string {
-  let characters = "";
-  for (let start = 0; start < bytes.length; start += CHUNK_BYTES) {
-    characters += Reflect.apply(String.fromCharCode, null, bytes.subarray(start, start + CHUNK_BYTES));
-  }
-  return btoa(characters);
-}
 
 export type Place = Pick<KafkaRecord, "topic" | "partition" | "offset">;
 
@@ -48,7 +31,7 @@ export function decode(record: Json, formats: ReadOptions): KafkaRecord {
   const timestamp = typeof record.timestamp === "bigint" ? Number(record.timestamp) : record.timestamp;
   // A node of version 0.1.0 does not say it.
   const tombstone = record.tombstone ?? value === null;
-  for (const name of record.binary_headers ?? []) headers[name] = fromBase64(headers[name]);
+  for (const name of record.binary_headers ?? []) headers[name] = Uint8Array.fromBase64(headers[name]);
   const all_headers = record.all_headers?.map(decodeHeader);
   const decoded = { topic, partition, offset, timestamp, key, value, tombstone, headers, all_headers };
   return new Origin(record, formats, all_headers).attachTo(Object.assign(decoded, { key_error, value_error }));
@@ -68,7 +51,7 @@ export function withoutPlace(record: NewRecord): NewRecord {
 
 function decodePart(data: Json, encoding?: string, format?: string): Json {
   const isBase64 = encoding !== undefined || format === "binary";
-  return isBase64 && data !== null ? fromBase64(data) : data;
+  return isBase64 && data !== null ? Uint8Array.fromBase64(data) : data;
 }
 
 /** Returns a message, which is also a record, for the test of a handler. `fields` replace the defaults. */
@@ -147,7 +130,7 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin
   for (const part of ["key", "value"]) {
     const bytes = asBytes(fields[part]);
     if (!bytes) continue;
-    fields[part] = toBase64(bytes);
+    fields[part] = bytes.toBase64();
     fields[`${part}_encoding`] = "base64";
   }
   const headers = record.headers ?? {};
@@ -156,7 +139,7 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin
   for (const [name, value] of Object.entries(headers)) {
     const bytes = asBytes(value);
     if (!bytes) continue;
-    fields.headers = { ...fields.headers, [name]: toBase64(bytes) };
+    fields.headers = { ...fields.headers, [name]: bytes.toBase64() };
     fields.binary_headers = [...(fields.binary_headers ?? []), name];
   }
   return stringify(fields, refuseLoss);
@@ -164,7 +147,7 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin
 
 function encodeHeader([key, value]: Header): object {
   const bytes = asBytes(value);
-  return bytes ? { key, value: toBase64(bytes), value_encoding: "base64" } : { key, value };
+  return bytes ? { key, value: bytes.toBase64(), value_encoding: "base64" } : { key, value };
 }
 
 function asBytes(value: unknown): Uint8Array | undefined {

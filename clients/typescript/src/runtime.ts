@@ -22,7 +22,7 @@ const { setImmediate } = globals;
 /** Returns the name of this machine without its domain. */
 export function hostName(): string {
   try {
-    // An import of `node:os` would not load in a browser. Node has `getBuiltinModule` since 20.16.
+    // An import of `node:os` would not load in a browser.
     const name = nodeProcess.getBuiltinModule?.("node:os").hostname() ?? nodeProcess.env.HOSTNAME ?? "unknown";
     return name.split(".")[0].replace(/[^\w-]/g, "-");
   } catch {

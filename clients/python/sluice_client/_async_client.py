@@ -5,7 +5,7 @@ import contextlib
 import inspect
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Self, Unpack, cast, overload
 from urllib.parse import quote
 
 from ._call import Write
@@ -41,7 +41,6 @@ from ._worker import Worker
 DEFAULT_URL = "http://localhost:8080"
 DEFAULT_TIMEOUT_MS = 15_000
 Reader = Session | Worker | Stream
-Member = TypeVar("Member", bound=Reader)
 
 
 class AsyncClient:
@@ -146,7 +145,7 @@ class AsyncClient:
 
     async def records(
         self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> AsyncGenerator[Record, None]:
+    ) -> AsyncGenerator[Record]:
         """As `consume`, but yields the records. One counts as processed when the loop asks for the next.
 
         The record at which the loop ends, by `break` or an exception, comes again. It is only logged.
@@ -158,7 +157,7 @@ class AsyncClient:
 
     async def batches(
         self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> AsyncGenerator[list[Record], None]:
+    ) -> AsyncGenerator[list[Record]]:
         """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         async with self._open(Session, topics, group, options) as session:
             while (records := await session.poll()) is not None:
@@ -210,7 +209,7 @@ class AsyncClient:
         async def attempt(message: Message) -> BaseException | None:
             try:
                 refuse_generator(await call_handler(handler, message))
-            except (asyncio.CancelledError, GeneratorExit):
+            except asyncio.CancelledError, GeneratorExit:
                 raise
             except BaseException as error:  # noqa: BLE001 (the worker reports it)
                 return error
@@ -244,7 +243,7 @@ class AsyncClient:
 
     async def stream(
         self, topics: str | Sequence[str], **options: Unpack[StreamOptions]
-    ) -> AsyncGenerator[StreamRecord, None]:
+    ) -> AsyncGenerator[StreamRecord]:
         """Yields all records of topics, without a group. After a failure, it continues behind the last one."""
         # An export that returns after a signal would look complete.
         async with self._open(Stream, topics, options, by_signals=not options.get("until")) as stream:
@@ -273,9 +272,9 @@ class AsyncClient:
             self._stops.discard(stop)
 
     @contextlib.asynccontextmanager
-    async def _open(
+    async def _open[Member: Reader](
         self, kind: Callable[..., Member], *arguments: object, by_signals: bool = True
-    ) -> AsyncGenerator[Member, None]:
+    ) -> AsyncGenerator[Member]:
         with self._stoppable(by_signals=by_signals) as stop:
             member = kind(self._http, stop, *arguments)
             await self._add(member)

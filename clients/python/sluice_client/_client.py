@@ -8,9 +8,9 @@ import os
 import weakref
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import Any, Self, Unpack, overload
 
-from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Member, Reader
+from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Reader
 from ._call import Write
 from ._handlers import ASYNC_HANDLER, check_handler, refuse_awaitable, refuse_generator
 from ._http import Token
@@ -39,8 +39,6 @@ from ._types import (
     Written,
 )
 from ._worker import Worker
-
-T = TypeVar("T")
 
 
 class Client:
@@ -131,9 +129,7 @@ class Client:
                     refuse_awaitable(result)
                     refuse_generator(result)
 
-    def records(
-        self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> Generator[Record, None, None]:
+    def records(self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]) -> Generator[Record]:
         """As `consume`, but yields the records. See `AsyncClient.records`."""
         with self._open(Session, topics, group, options) as session:
             while (polled := self._run(session.poll)) is not None:
@@ -141,7 +137,7 @@ class Client:
 
     def batches(
         self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> Generator[list[Record], None, None]:
+    ) -> Generator[list[Record]]:
         """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         with self._open(Session, topics, group, options) as session:
             while (records := self._run(session.poll)) is not None:
@@ -200,16 +196,16 @@ class Client:
         """Returns the earliest records from an offset or a time. See `AsyncClient.read_page`."""
         return self._run(partial(self._client.read_page, topic, **options))
 
-    def stream(
-        self, topics: str | Sequence[str], **options: Unpack[StreamOptions]
-    ) -> Generator[StreamRecord, None, None]:
+    def stream(self, topics: str | Sequence[str], **options: Unpack[StreamOptions]) -> Generator[StreamRecord]:
         """Yields all records of topics, without a group. See `AsyncClient.stream`."""
         with self._open(Stream, topics, options, by_signals=not options.get("until")) as stream:
             while batch := self._run(stream.next):
                 yield from stream.until_stop(batch)
 
     @contextlib.contextmanager
-    def _open(self, kind: Callable[..., Member], *arguments: object, by_signals: bool = True) -> Iterator[Member]:
+    def _open[Member: Reader](
+        self, kind: Callable[..., Member], *arguments: object, by_signals: bool = True
+    ) -> Iterator[Member]:
         with self._client._stoppable(by_signals=by_signals) as stop:
             member = kind(self._client._http, stop, *arguments)
             self._run(self._client._add, member)
@@ -248,7 +244,7 @@ class Client:
         thread = self._threads.get(os.getpid())
         return thread if thread and not thread.has_ended else None
 
-    def _run(self, call: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+    def _run[T](self, call: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
         async def tracked() -> T:
             task = asyncio.current_task()
             assert task

@@ -7,13 +7,11 @@ import math
 import time
 import traceback
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ._log import log
 from ._trace import in_trace_of
 from ._types import Record, Reject, RetryLater
-
-T = TypeVar("T", bound=Record)
 
 GENERATOR_HANDLER = "the handler must not be a generator"
 ASYNC_HANDLER = "an async handler needs AsyncClient"
@@ -48,7 +46,7 @@ def refuse_awaitable(result: object) -> None:
         raise HandlerTypeError(ASYNC_HANDLER)
 
 
-async def call_handler(handler: Callable[[T], Any], record: T) -> Any:
+async def call_handler[T: Record](handler: Callable[[T], Any], record: T) -> Any:
     """Raises `CancelledError` only if the current task is cancelled."""
     try:
         with in_trace_of(record):

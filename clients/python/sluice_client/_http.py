@@ -115,7 +115,6 @@ class Connections:
         self._has_own_transport = bool(options.get("transport") or options.get("mounts"))
         # By session. All other requests share the pool of `None`.
         self._for_requests: dict[object, httpx.AsyncClient] = {}
-        # Not `cached_property`: in Python 3.11, all objects share its lock, which a fork can inherit.
         self._for_streams: httpx.AsyncClient | None = None
         self._tls: ssl.SSLContext | None = None
 
@@ -283,7 +282,7 @@ class Http:
             await response.aread()
         try:
             return {} if method == "DELETE" else parse_response(response.content)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise SluiceError(
                 {"code": "outcome_unknown", "detail": "the response is incomplete, or is not JSON"}
             ) from None

@@ -8,14 +8,13 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ._gevent import is_greenlet, run_in_greenlet
 from ._log import LogThread, new_event_loop
 from ._runtime import ThreadPerCall
 from ._types import ClientClosedError
 
-T = TypeVar("T")
 # Seconds. Any thread can receive a signal, but Python runs its handler only when the main thread wakes up.
 SIGNAL_INTERVAL = 0.2
 # Seconds for which a fork waits for a loop. That loop could need a lock which the forking thread holds.
@@ -49,7 +48,7 @@ class LoopThread:
             self._failure = error
             self._end()
 
-    def run(self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Waits for a call on the loop. Raises `RuntimeError` if its result can never come."""
         if self.is_current:
             raise RuntimeError("the client cannot be called on its own thread, such as from a hook of httpx")
@@ -71,7 +70,7 @@ class LoopThread:
                 # Its exception refers to this frame. The cycle would keep the arguments in memory.
                 del future
 
-    def submit(self, call: Callable[[], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
+    def submit[T](self, call: Callable[[], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
         """Begins a call without waiting, which is safe on any thread and in the garbage collector."""
         return asyncio.run_coroutine_threadsafe(call(), self.loop)
 

@@ -77,7 +77,7 @@ class Producer:
         self._is_closed = True
         await asyncio.gather(*(sender.close() for sender in self._senders.values()))
 
-    def _sender_for(self, write: Write) -> "Sender":
+    def _sender_for(self, write: Write) -> Sender:
         key = write.topic, write.exactly_once, frozenset(write.query.items())
         if key not in self._senders:
             kind = TransactionSender if write.exactly_once else RecordSender

@@ -8,12 +8,10 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class PerLoop(Generic[T]):
+class PerLoop[T]:
     """One value for each event loop, because connections and tasks work only in the loop that made them.
 
     The child of a fork keeps its parent's values unused. Closing them would disturb the parent.
@@ -36,7 +34,7 @@ class PerLoop(Generic[T]):
 class ThreadPerCall(ThreadPoolExecutor):
     """An executor for DNS lookups. The default one refuses them once the main thread has ended."""
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
         result: Future[T] = Future()
 
         def run() -> None:
@@ -58,7 +56,7 @@ class Threads:
         self._count = 0
         self._busy = 0
 
-    def run(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         """Calls `function` with a copy of the current context. Cancelling the result does not interrupt it."""
         if self._busy == self._count:
             threading.Thread(target=self._serve, name="sluice-client-pool", daemon=True).start()
@@ -76,7 +74,7 @@ class Threads:
         while call := self._calls.get():
             call()
 
-    def _call(self, function: Callable[[], T], result: asyncio.Future[T]) -> None:
+    def _call[T](self, function: Callable[[], T], result: asyncio.Future[T]) -> None:
         try:
             resolve = partial(result.set_result, function())
         except Exception as error:  # noqa: BLE001 (the result has it)

@@ -54,7 +54,7 @@ class Stream:
             yield record
 
 
-async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[Batch, None]:
+async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[Batch]:
     if "start" in query:
         query["from"] = query.pop("start")
     path = f"/api/topics/{quote(','.join(names(topics)), safe=',')}/stream"

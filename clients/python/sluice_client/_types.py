@@ -5,7 +5,7 @@ import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, Required, TypedDict, TypeVar
+from typing import Any, Literal, NamedTuple, Required, TypedDict
 
 from ._texts import TEXT, member_of
 
@@ -26,7 +26,7 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         return f"{self.topic}[{self.partition}]@{self.offset}"
 
-    def has_partition_of(self, other: "Place") -> bool:
+    def has_partition_of(self, other: Place) -> bool:
         return self.topic == other.topic and self.partition == other.partition
 
 
@@ -68,9 +68,6 @@ class Record(Received):
     key_error: str | None = field(default=None, kw_only=True)
     """Why the key does not have the requested format."""
     value_error: str | None = field(default=None, kw_only=True)
-
-
-AnyRecord = TypeVar("AnyRecord", bound=Record)
 
 
 @dataclass
@@ -381,7 +378,9 @@ def names(topics: str | Sequence[str]) -> list[str]:
     return [topics] if isinstance(topics, str) else list(topics)
 
 
-def decode(kind: type[AnyRecord], record: Json, formats: Mapping[str, Any], **fields: Any) -> AnyRecord:
+def decode[AnyRecord: Record](
+    kind: type[AnyRecord], record: Json, formats: Mapping[str, Any], **fields: Any
+) -> AnyRecord:
     """Returns a record of a response. `fields` are those that `kind` adds to `Record`."""
     headers = record["headers"]
     for name in record.get("binary_headers", ()):

@@ -315,14 +315,14 @@ def has_c1_control(request):
 def code_of(response):
     try:
         return json.loads(response.content)["code"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 
 def errors_of(response):
     try:
         return json.loads(response.content).get("errors", [])
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return []
 
 

@@ -40,7 +40,7 @@ fix: $(LINTERS) ### format the code, and apply the linters' fixes
 reference: ### generate docs/reference from the code
 	UPDATE_EXPECT=1 $(CARGO) test --workspace --locked --lib docs_page
 
-test: ### run the tests (Java 17, Maven)
+test: ### run the tests (Java 25, Maven 3.10)
 	$(CARGO) test --workspace --locked
 
 test-costs: ## list the ten integration tests that have used the most CPU time in the last run
@@ -194,7 +194,7 @@ stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium an
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
 	$(TOOLS)/serializers/bin/python tests/checks/check-serializers $(ARGS)
 
-rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
+rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python, Node; Debian: haproxy)
 	tests/checks/check-rest-clients $(ARGS)
 
 generated-clients: ## generate Go and Java clients from /openapi.json, and run a consumer with each (Go, JDK, Maven)
@@ -212,19 +212,19 @@ $(TOOLS)/actionlint:
 
 $(TOOLS)/nats-server:
 	$(call needs,go,Go)
-	GOBIN=$(CURDIR)/$(TOOLS) go install github.com/nats-io/nats-server/v2@v2.15.3
+	GOBIN=$(CURDIR)/$(TOOLS) go install github.com/nats-io/nats-server/v2@v2.15.4
 
 $(TOOLS)/shfmt:
 	$(call needs,go,Go)
-	GOBIN=$(CURDIR)/$(TOOLS) go install mvdan.cc/sh/v3/cmd/shfmt@v3.14.1
+	GOBIN=$(CURDIR)/$(TOOLS) go install mvdan.cc/sh/v3/cmd/shfmt@v3.15.0
 
 $(TOOLS)/biome:
-	$(call needs,npm,Node 20 or newer)
-	npm install --prefix $@ --ignore-scripts --no-audit --no-fund @biomejs/biome@2.6.12
+	$(call needs,npm,Node 26 or newer)
+	npm install --prefix $@ --ignore-scripts --no-audit --no-fund @biomejs/biome@2.6.13
 
 $(TOOLS)/typescript:
-	$(call needs,npm,Node 20 or newer)
-	npm install --prefix $@ --ignore-scripts --no-audit --no-fund typescript@5.9.3
+	$(call needs,npm,Node 26 or newer)
+	npm install --prefix $@ --ignore-scripts --no-audit --no-fund typescript@7.1.2
 
 # The tools for the checks, each in the version that .ci/tools defines.
 $(TOOLS)/go: .ci/tools/go.mod .ci/tools/go.sum .ci/tools/extensions/main.go
@@ -237,7 +237,7 @@ $(TOOLS)/serializers: tests/checks/serializers/requirements.txt
 $(TOOLS)/push: examples/push/requirements.txt
 $(TOOLS)/bench: clients/bench/requirements.txt
 $(TOOLS)/python $(TOOLS)/clients $(TOOLS)/serializers $(TOOLS)/push $(TOOLS)/bench:
-	$(call needs,python3,Python 3.11 or newer)
+	$(call needs,python3,Python 3.15 or newer)
 	python3 -m venv --clear $@
 	$@/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@

@@ -1,18 +1,12 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.IOException;
-import java.net.URI;
-import java.net.http.*;
-import java.time.Duration;
-import java.util.Base64;
-import java.util.concurrent.*;
-import java.util.concurrent.locks.LockSupport;
-import java.util.regex.Pattern;
+import module java.base;
+import module java.net.http;
 
 /**
  * Works on the messages of a queue in parallel, and on those of one key in order. Delivery is at least once.
  *
- * <p>It needs only Java 17: java KeyOrderWorker.java [URL [TOPIC [QUEUE]]]
+ * <p>It needs only Java 25: java KeyOrderWorker.java [URL [TOPIC [QUEUE]]]
  */
 public class KeyOrderWorker {
     /** Put your code here. After an exception, the message comes again, and the later ones of its key wait. */
@@ -28,7 +22,7 @@ public class KeyOrderWorker {
     static String url, topic;
     static volatile boolean stopping;
 
-    public static void main(String[] arguments) throws Exception {
+    void main(String[] arguments) {
         url = (arguments.length > 0 ? arguments[0] : "http://localhost:8080") + "/api/queues/"
                 + (arguments.length > 2 ? arguments[2] : "example-java-jobs");
         topic = arguments.length > 1 ? arguments[1] : "events";

@@ -16,7 +16,7 @@
 # until that broker is back or gone, and only a comparison with another client's offsets shows the lag.
 set -euo pipefail
 python3 -c "import ensurepip, venv" || { echo "needs python3 with venv (Debian: python3-venv)"; exit 2; }
-for tool in java mvn; do command -v "$tool" >/dev/null || { echo "needs $tool (Java 17, Maven)"; exit 2; }; done
+for tool in java mvn; do command -v "$tool" >/dev/null || { echo "needs $tool (Java 25, Maven)"; exit 2; }; done
 dir=$(mktemp -d) running=()
 trap 'for process in "${running[@]}"; do kill -9 "$process" || true; wait "$process" || true; done 2>/dev/null; rm -rf "$dir"' EXIT
 cd "$dir"

@@ -27,13 +27,13 @@ pub use jars::{DEFAULT_VERSION, Jars};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "Kafka needs Java 17 or newer, but {found}: \
-         install it (Debian: apt-get install default-jre-headless) or set JAVA_HOME"
+        "running Kafka needs Java 25 or newer, but {found}: \
+         install it (Debian 13: apt-get install openjdk-25-jre-headless) or set JAVA_HOME"
     )]
     JavaMissing { found: String },
     #[error(
         "the download needs Maven, but mvn cannot be run ({0}): \
-         install it (Debian: apt-get install maven)"
+         install Maven 3.10 or newer"
     )]
     MavenMissing(io::Error),
     #[error(

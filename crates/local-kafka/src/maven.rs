@@ -98,7 +98,7 @@ pub struct Java {
     pub(crate) version: String,
 }
 
-/// Finds a Java that can run Kafka: version 17 or newer.
+/// Finds Java 25 or newer.
 ///
 /// # Errors
 /// If there is none.
@@ -115,7 +115,7 @@ pub fn find_java() -> Result<Java, Error> {
             }
         })?;
     match major_version(&output) {
-        Some(major) if major >= 17 => Ok(Java {
+        Some(major) if major >= 25 => Ok(Java {
             program: java,
             version: output,
         }),

@@ -321,7 +321,7 @@ impl From<sluice_kafka::Error> for Problem {
             ),
             Error::Unsupported(what) => Self::new(
                 Code::UnsupportedByDevBroker,
-                format!("The embedded broker cannot {what}: start `sluice dev` with `--real-kafka`, which needs Java 17 and Maven."),
+                format!("The embedded broker cannot {what}: start `sluice dev` with `--real-kafka`, which needs Java 25 and Maven."),
             ),
             // Only the Rust API `Consumer` returns these errors, never a session.
             Error::NoGroup | Error::InvalidSetting(_) | Error::Fatal(_) => {

@@ -42,7 +42,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     /// Starts Apache Kafka instead of the embedded broker, for transactions. Needs
-    /// Java 17. FOLDER is an unpacked Kafka release; without it, Maven downloads Kafka once
+    /// Java 25. FOLDER is an unpacked Kafka release; without it, Maven downloads Kafka once
     #[arg(long, value_name = "FOLDER")]
     real_kafka: Option<Option<PathBuf>>,
     /// An additional topic. Can be repeated

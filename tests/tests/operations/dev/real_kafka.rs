@@ -61,7 +61,7 @@ async fn what_is_missing_is_named() {
     let empty = tempfile::tempdir().unwrap();
     let folder = empty.path().display();
     for (dev, expected) in [
-        (dev().env("JAVA_HOME", &folder), "needs Java 17 or newer"),
+        (dev().env("JAVA_HOME", &folder), "needs Java 25 or newer"),
         (dev().arg(empty.path()), "an unpacked binary release"),
     ] {
         let (status, log) = dev.run(DEADLINE).await.unwrap();

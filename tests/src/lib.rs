@@ -75,6 +75,9 @@ pub mod workspace;
 
 use sluice_librdkafka as _;
 
+// Cargo.toml says why this is a dependency.
+use sluice_node as _;
+
 pub use access_file::AccessFile;
 pub use client::{ApiClient, ApiResponse, ApiResult};
 pub use cluster::TestCluster;

@@ -174,7 +174,9 @@ impl DeadLetters {
     /// Returns the headers that this queue has added to a dead letter; `None` if it has not written it.
     /// The message can be an older dead letter itself, so only the last group of headers counts.
     fn own_headers<'a>(&self, dead_letter: &'a Record) -> Option<OwnHeaders<'a>> {
-        let all = Some(&dead_letter.headers).filter(|_| self.has_signed(dead_letter))?;
+        let all = self
+            .has_signed(dead_letter)
+            .then_some(&dead_letter.headers)?;
         let starts = all
             .iter()
             .enumerate()

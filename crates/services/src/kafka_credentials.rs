@@ -134,7 +134,7 @@ impl KafkaCredentialsWatch {
 
     /// Checks the files until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        for check in 0_u64.. {
+        for check in 0..u64::MAX {
             let retests_all = check % CHECKS_PER_RETEST == 0;
             let mut results = BTreeMap::new();
             // First, because the logins of users may need its new CAs.

@@ -6,3 +6,6 @@
 //!
 //! Nothing depends on this crate. The program that we ship is built with `--package sluice-node`, and
 //! has none of these features.
+
+// Otherwise cargo warns that the dependency is unused.
+use sluice_http as _;

@@ -314,7 +314,9 @@ impl QueueWorkload {
         let reason = format!("nothing is left but {delayed:?} delayed messages");
         eventually(FINISH_TIMEOUT, &reason, async || {
             let shown = self.queue.describe().await.response().json;
-            let count = shown["delayed"].as_u64().and_then(|n| n.try_into().ok());
+            let count = shown["delayed"]
+                .as_u64()
+                .and_then(|n| usize::try_from(n).ok());
             let is_right = shown["depth"] == 0
                 && shown["retrying"] == 0
                 && count.is_some_and(|n| delayed.contains(&n));

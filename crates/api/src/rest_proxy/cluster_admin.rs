@@ -16,7 +16,7 @@ pub(super) struct ClusterRight(Option<AdminRight>);
 
 impl ClusterRight {
     pub(super) fn new(request: &RequestContext, right: AdminRight) -> Self {
-        Self(Some(right).filter(|_| !request.caller().is_left_to_acls()))
+        Self((!request.caller().is_left_to_acls()).then_some(right))
     }
 
     pub(super) fn required(&self) -> RequiredRights<'_> {

@@ -64,10 +64,8 @@ fn sluice_properties() -> Vec<(&'static str, &'static str)> {
     let texts: Vec<&str> = code
         .flat_map(|line| line.split('"').skip(1).step_by(2))
         .collect();
-    texts
-        .chunks_exact(2)
-        .map(|pair| (pair[0], pair[1]))
-        .collect()
+    let (pairs, _) = texts.as_chunks();
+    pairs.iter().map(|&[name, value]| (name, value)).collect()
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -55,7 +55,7 @@ pub(crate) fn clients() -> MutexGuard<'static, Clients> {
 }
 
 pub(crate) async fn run(number: usize) {
-    for count in 0.. {
+    for count in 0..usize::MAX {
         let client = Client::new(number, count);
         if chance(5) {
             client.subscribe(ms(2_000)).await;

@@ -629,7 +629,7 @@ impl CachedSchemaRegistry {
             let parse = schema_type.parse_for_reading.unwrap_or(schema_type.parse);
             let compiled_bytes = *bytes.as_ref().unwrap_or(&0);
             let schema = bytes.and_then(|_| parse_guarded(parse, &source.documents));
-            let source = Some(source).filter(|_| schema.is_ok());
+            let source = schema.is_ok().then_some(source);
             let bytes =
                 ENTRY_BYTES + compiled_bytes + source.as_ref().map_or(0, Source::kept_bytes);
             let schema = RegisteredSchema {

@@ -31,6 +31,7 @@ struct StartedResponse(LocalBoxFuture<'static, HttpResponse<BoxBody>>);
 ///
 /// # Errors
 /// The response, if the handler does not need the body.
+#[expect(clippy::result_large_err, reason = "the HTTP server takes this type")]
 pub async fn start(
     handler: PortHandler,
     mut http: Request,

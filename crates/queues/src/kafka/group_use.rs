@@ -104,7 +104,7 @@ impl KafkaStorage {
         &self,
         partitions: Partitions,
     ) -> Result<PartitionMap<(Option<Offset>, String)>, KafkaError> {
-        let partitions = Some(partitions).filter(|_| self.is_embedded());
+        let partitions = self.is_embedded().then_some(partitions);
         let group = self.queue.group().clone();
         self.admin().commits(group, partitions).await
     }

@@ -391,7 +391,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                     assert_same_as_nothing(&hidden, &missing.response(), [&path, &nothing]);
                 }
                 Access::AdminWithRights(role) => {
-                    let viewer = Some("billing-auditor").filter(|_| role == "operator");
+                    let viewer = (role == "operator").then_some("billing-auditor");
                     for lacking in ["billing", "operator"].into_iter().chain(viewer) {
                         let refused = ask(&client(lacking)).await;
                         refused.expect_problem(403, "access_denied");

@@ -112,7 +112,7 @@ async fn no_route_gives_a_login_what_its_acls_deny() {
                     _ => None,
                 };
                 let may_describe = method == "GET" && access == Access::WithRights;
-                let must_fail = [Some(of_shop), Some(of_viewer).filter(|_| !may_describe)];
+                let must_fail = [Some(of_shop), (!may_describe).then_some(of_viewer)];
                 for response in must_fail.iter().flatten().filter(|_| refusal.is_some()) {
                     assert_eq!(
                         Some(response.status),

@@ -329,7 +329,7 @@ impl RunningReset<'_> {
         commits: &PartitionMap<Option<Offset>>,
     ) -> Option<Problem> {
         let sessions = holders.sessions.iter().map(|(id, held)| (Some(id), held));
-        let free = Some((None, &holders.free)).filter(|_| !holders.free.is_empty());
+        let free = (!holders.free.is_empty()).then_some((None, &holders.free));
         let parts: Vec<_> = sessions.chain(free).collect();
         // The request can be dropped during the attempt.
         let before = self.results.clone();

@@ -23,10 +23,10 @@ const { setImmediate } = globals;
 export function hostName(): string {
   try {
     // An import of `node:os` would not load in a browser.
-    const name = nodeProcess.getBuiltinModule?.("node:os").hostname() ?? nodeProcess.env.HOSTNAME ?? "unknown";
+    const name = nodeProcess.getBuiltinModule("node:os").hostname();
     return name.split(".")[0].replace(/[^\w-]/g, "-");
   } catch {
-    // Deno needs a permission for both.
+    // Browsers and workerd have no `process`, and Deno needs a permission.
     return "unknown";
   }
 }

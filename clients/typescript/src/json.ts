@@ -2,8 +2,8 @@
 
 import type { Json } from "./types.js";
 
-/** Matches every text that has an integer beyond 2^53, and few others. */
-const LONG_INTEGER = /(?:^|[-:,[\s])\d{16,}(?:$|[,\]}\s])/;
+/** Matches every integer with 16 digits or more, and little else. */
+const LONG_INTEGER = /(?:^|[-:,[\s])(\d{16,})(?=$|[,\]}\s])/g;
 /** Rules out most texts five times faster. V8 skips ahead only if the digits are written out, not with `{16}`. */
 const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
 const INTEGER = /^-?\d+$/;
@@ -25,7 +25,11 @@ function placeholder(): string {
   return randomPlaceholder;
 }
 
-export const mayHaveLongInteger = (text: string) => SIXTEEN_DIGITS.test(text) && LONG_INTEGER.test(text);
+/** True for every text that has an integer beyond 2^53. A time in microseconds has 16 digits too, but is smaller. */
+export function mayHaveLongInteger(text: string): boolean {
+  if (!SIXTEEN_DIGITS.test(text)) return false;
+  return text.matchAll(LONG_INTEGER).some(([, digits]) => !Number.isSafeInteger(Number(digits)));
+}
 
 /** Like `JSON.parse`, but an integer beyond 2^53 is a `bigint`. The text must be valid. */
 export function parse(text: string): Json {

@@ -70,8 +70,8 @@ impl Encoder<'_> {
             Form::Wrapper => self.write_field(&message.fields[0], json),
             Form::Struct | Form::ListValue => self.write_dynamic(&message.fields[0], json),
             Form::Value => self.write_dynamic(&message.fields[value_member(json)], json),
-            Form::Timestamp(it) => self.write_text_form(it, json, "a rfc3339 timestamp string"),
-            Form::Duration(it) => self.write_text_form(it, json, "a duration string"),
+            Form::Timestamp(it) => self.write_time(it, json, "a rfc3339 timestamp string"),
+            Form::Duration(it) => self.write_time(it, json, "a duration string"),
             Form::FieldMask(it) => self.write_text_form(it, json, "a field mask string"),
         }
     }
@@ -157,12 +157,20 @@ impl Encoder<'_> {
                 "the entries of its map must have a key and a value",
             ));
         };
+        let mut numbers = BTreeSet::new();
         for (name, value) in parse_map(json)?.members() {
             let start = self.out.len();
             let key = match key_field.kind {
                 Kind::Number(NumberKind::Bool) => JsonValue::Bool(name.parse().map_err(invalid)?),
                 _ => JsonValue::String(Cow::Borrowed(name)),
             };
+            // Readers would keep only one of the entries "1" and "01".
+            if let Kind::Number(kind) = key_field.kind
+                && !numbers.insert(parse_number(self.types, kind, &key)?)
+            {
+                let mismatch = SchemaMismatch::new("is the same number as another key");
+                return Err(mismatch.in_field(name));
+            }
             self.write_value(key_field, &key)?;
             let written = self.write_value(value_field, value);
             written.map_err(|mismatch| self.within(mismatch, |it| it.in_field(name)))?;
@@ -250,6 +258,29 @@ impl Encoder<'_> {
             self.delimit(&any.fields[1], start)?;
         }
         Ok(())
+    }
+
+    /// Writes a `Timestamp` or a `Duration`, unless the library would store another time.
+    fn write_time(
+        &mut self,
+        descriptor: &MessageDescriptor,
+        json: &JsonValue<'_>,
+        expected: &str,
+    ) -> Result<(), SchemaMismatch> {
+        const NANOSECOND_DIGITS: usize = 9;
+        let text = json.as_str().unwrap_or_default();
+        let (_, fraction) = text.split_once('.').unwrap_or_default();
+        let digits = fraction.bytes().take_while(u8::is_ascii_digit);
+        if digits.skip(NANOSECOND_DIGITS).any(|digit| digit != b'0') {
+            return Err(SchemaMismatch::new("is more precise than a nanosecond"));
+        }
+        let seconds = text.split(':').nth(2).unwrap_or_default();
+        if seconds.starts_with("60") {
+            return Err(SchemaMismatch::new(
+                "is a leap second, which Protobuf cannot store",
+            ));
+        }
+        self.write_text_form(descriptor, json, expected)
     }
 
     /// Has the library parse a message whose JSON is a string.

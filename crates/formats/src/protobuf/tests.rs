@@ -157,6 +157,46 @@ fn the_nanoseconds_of_a_time_are_added_to_its_seconds() {
 }
 
 #[test]
+fn a_time_or_a_key_that_would_be_stored_as_another_is_refused() {
+    let shift = schema(
+        r#"syntax = "proto3";
+        import "google/protobuf/duration.proto"; import "google/protobuf/timestamp.proto";
+        message A {
+          google.protobuf.Duration span = 1;
+          google.protobuf.Timestamp at = 2;
+          map<int32, string> names = 3;
+        }"#,
+    );
+    for (json, refusal) in [
+        (
+            json!({"at": "2026-01-01T00:00:00.1234567891Z"}),
+            "at is more precise than a nanosecond",
+        ),
+        (
+            json!({"span": "0.0000000001s"}),
+            "span is more precise than a nanosecond",
+        ),
+        (
+            json!({"at": "2016-12-31T23:59:60Z"}),
+            "at is a leap second, which Protobuf cannot store",
+        ),
+        (
+            json!({"names": {"01": "a", "1": "b"}}),
+            "names.1 is the same number as another key",
+        ),
+    ] {
+        let refused = encode(&*shift, None, &json.to_string()).unwrap_err();
+        assert_eq!(refused, refusal);
+    }
+    let exact = json!({"at": "2026-01-01T00:00:06.123456789000Z", "names": {"01": "a", "2": "b"}});
+    let data = encode(&*shift, None, &exact.to_string()).unwrap();
+    assert_eq!(
+        decode(&*shift, &data, ProtobufJson::default()).unwrap(),
+        json!({"at": "2026-01-01T00:00:06.123456789Z", "names": {"1": "a", "2": "b"}})
+    );
+}
+
+#[test]
 fn depth_and_memory_are_limited_and_every_failure_has_a_reason() {
     let order = schema(ORDER);
     let any = |name: &str, inner: &[u8]| {

@@ -24,8 +24,8 @@
  * leave of it is the *pool* for records. A consumer reads ahead only a part of what is free there.
  *
  * A round trip brings at most one response, so the configured limits starve a fast reader of a distant
- * broker. Each time a reader has waited for a backlog, the *scale* of its limits doubles. It is halved
- * for each second without such a wait, and falls back to 1 while half of the pool is in use.
+ * broker. Each time a reader has waited for a backlog there, the *scale* of its limits doubles. It is
+ * halved for each second without such a wait, and falls back to 1 while half of the pool is in use.
  *
  * A fetch needs a *permit*, which reserves enough for one batch until the response is read. With a
  * known backlog, it waits for one before it is sent, first come, first served. Other fetches may stay
@@ -54,6 +54,10 @@
 /* How often the scale can double, and after how many microseconds without a wait it is halved. */
 #define MAX_DOUBLINGS 3
 #define SCALE_TIME (1000 * 1000)
+
+/* A broker is near once a fetch response has begun within so many microseconds. Its reader waits for
+ * the transfer and not for the round trip, so larger responses would only cost page faults. */
+#define NEAR_TIME 2000
 
 /* What a fetch response needs beside its records. librdkafka's configuration has the same margin. */
 #define RESPONSE_OVERHEAD 512
@@ -500,16 +504,20 @@ int64_t sluice_scaled(rd_kafka_t *rk, int64_t bytes) {
         return bytes << PEEK(rk->rk_sluice.doublings);
 }
 
-/* Adapts the scale to the reader. The consumer's lock must be held. */
-static void adapt_scale(rd_kafka_t *rk, rd_bool_t has_backlog, rd_ts_t now) {
+/* Adapts the scale to the reader, before a fetch from this broker. The consumer's lock must be held. */
+static void adapt_scale(rd_kafka_broker_t *rkb, rd_bool_t has_backlog, rd_ts_t now) {
+        rd_kafka_t *rk                   = rkb->rkb_rk;
         struct sluice_consumer *consumer = &rk->rk_sluice;
         const int64_t limit              = sluice_scaled(rk, rk->rk_conf.queued_max_msg_bytes);
         const int64_t halvings           = (now - consumer->scaled_at) / SCALE_TIME;
-        /* A seek or a pause empties the queues too, so the reader must have taken the records. */
-        const rd_bool_t has_waited =
-            consumer->has_run_dry && has_backlog && PEEK(consumer->taken_load) >= limit / 4;
+        rd_bool_t has_waited             = rd_false;
 
-        consumer->has_run_dry = rd_false;
+        if (!rkb->rkb_is_near) {
+                /* A seek or a pause empties the queues too, so the reader must have taken the records. */
+                has_waited =
+                    consumer->has_run_dry && has_backlog && PEEK(consumer->taken_load) >= limit / 4;
+                consumer->has_run_dry = rd_false;
+        }
         if (free_memory() < ordinary_limit() / 2)
                 set_scale(consumer, 0, now);
         else if (has_waited)
@@ -870,7 +878,7 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         mtx_lock(&consumer->lock);
         is_open = consumer->events != NULL;
         totals  = add_up(consumer, rkb, now);
-        adapt_scale(rkb->rkb_rk, totals.has_backlog, now);
+        adapt_scale(rkb, totals.has_backlog, now);
         mtx_unlock(&consumer->lock);
         limit          = RD_MIN(sluice_scaled(rkb->rkb_rk, conf->queued_max_msg_bytes), allowed);
         response_limit = sluice_scaled(rkb->rkb_rk, conf->fetch_max_bytes);
@@ -948,6 +956,7 @@ void sluice_end_round(rd_kafka_broker_t *rkb) {
 }
 
 void sluice_end_connection(rd_kafka_broker_t *rkb) {
+        rkb->rkb_is_near             = rd_false;
         rkb->rkb_permit.unread_bytes = 0;
         release_permit(rkb);
 }
@@ -963,6 +972,9 @@ size_t sluice_admit_response(rd_kafka_broker_t *rkb, const rd_kafka_buf_t *respo
                         break;
         if (!rkb->rkb_rk->rk_sluice.is_enabled || !request || request->rkbuf_reqhdr.ApiKey != RD_KAFKAP_Fetch)
                 return size;
+        /* Not `rkbuf_ts_sent`, which is too late if this thread was preempted while it sent. */
+        if (rd_clock() - request->rkbuf_ts_enq < NEAR_TIME)
+                rkb->rkb_is_near = rd_true;
         pthread_mutex_lock(&permit_lock);
         /* Only one response at a time can exceed the pool. */
         if (size > LARGE_BATCH + MIN_MEMORY && free_memory() < 0) {

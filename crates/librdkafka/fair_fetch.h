@@ -50,7 +50,7 @@ struct sluice_consumer {
         int64_t doublings;
         rd_ts_t scaled_at;
         int64_t taken_load;
-        /* Whether the reader has found no record since a fetch was last planned. */
+        /* Whether the reader has found no record since a fetch from a distant broker was last planned. */
         rd_bool_t has_run_dry;
 };
 

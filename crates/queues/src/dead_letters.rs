@@ -174,9 +174,10 @@ impl DeadLetters {
     /// Returns the headers that this queue has added to a dead letter; `None` if it has not written it.
     /// The message can be an older dead letter itself, so only the last group of headers counts.
     fn own_headers<'a>(&self, dead_letter: &'a Record) -> Option<OwnHeaders<'a>> {
-        let all = self
-            .has_signed(dead_letter)
-            .then_some(&dead_letter.headers)?;
+        if !self.has_signed(dead_letter) {
+            return None;
+        }
+        let all = &dead_letter.headers;
         let starts = all
             .iter()
             .enumerate()

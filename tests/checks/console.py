@@ -146,7 +146,11 @@ class Console:
         try:
             live.wait(f"the page shows {texts}", is_shown, seconds)
         except Failure as failure:
-            raise Failure(f"{failure}\n{self.text()}\n{self.browser.run('faults')}") from None
+            # The cause comes last, because a shortened log keeps only its end.
+            shown = self.text(within)
+            missing = [text for text in texts if text not in shown]
+            state = f"{self.text()}\nfaults of the page: {self.browser.run('faults')}"
+            raise Failure(f"the page has this text:\n{state}\n{failure}\nmissing: {missing}") from None
 
     def focus(self, selector, text=""):
         script = f"""(it => (it?.focus(), it && it === document.activeElement))(

@@ -138,8 +138,9 @@ impl DeliveryHistory {
         // A long backoff is no recovery.
         let has_retries = status.figures.retrying > Some(0) || status.figures.redelivered > 0;
         let has_failed = latest.deliveries.failed > 0;
+        let is_ongoing = has_failed || has_retries;
         let failures = match self.failures {
-            Some(earlier) if has_failed || has_retries => earlier.followed_by(latest),
+            Some(earlier) if is_ongoing => earlier.followed_by(latest),
             Some(earlier) => earlier,
             None if has_failed => latest,
             None => return,
@@ -148,7 +149,23 @@ impl DeliveryHistory {
         let window_start = failures.start.max(latest.end - FAILING_MS);
         let recent = self.since(window_start).unwrap_or(latest).deliveries;
         let continues = failures.end > window_start && recent.failed >= 9 * recent.finished;
-        self.failures = continues.then_some(failures);
+        self.failures = if continues {
+            Some(failures)
+        } else if is_ongoing {
+            // Successes end only the failures before them. Later ones may not recur during a backoff.
+            self.failures_since_last_success()
+        } else {
+            None
+        };
+    }
+
+    fn failures_since_last_success(&self) -> Option<Interval> {
+        let has_success = |interval: &Interval| interval.deliveries.finished > 0;
+        let last_success = self.intervals.iter().rposition(has_success)?;
+        let later = self.intervals.range(last_success + 1..).copied();
+        later
+            .skip_while(|interval| interval.deliveries.failed == 0)
+            .reduce(Interval::followed_by)
     }
 
     /// Joins the intervals that have ended after this time.
@@ -210,10 +227,10 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_queue_is_failing_after_a_minute_and_until_it_succeeds_or_has_nothing_to_retry() {
+    /// Returns a function that adds a check to a new history, and returns whether the queue is failing.
+    fn new_history() -> impl FnMut(i64, u64, u64, u64) -> bool {
         let mut history = DeliveryHistory::default();
-        let mut is_failing = |second: i64, finished_total, failed_total, retrying| {
+        move |second, finished_total, failed_total, retrying| {
             let figures = QueueFigures {
                 depth: Some(0),
                 retrying: Some(retrying),
@@ -227,7 +244,12 @@ mod tests {
             };
             history.add(&status, second * 1_000);
             history.is_failing()
-        };
+        }
+    }
+
+    #[test]
+    fn a_queue_is_failing_after_a_minute_and_until_it_succeeds_or_has_nothing_to_retry() {
+        let mut is_failing = new_history();
         assert!(!is_failing(0, 100, 0, 0));
         assert!(!is_failing(30, 100, 50, 50));
         assert!(is_failing(60, 101, 100, 50), "one success is not enough");
@@ -241,6 +263,18 @@ mod tests {
         assert!(!is_failing(540, 40, 30, 0), "a burst of rejections");
         assert!(!is_failing(570, 40, 30, 0));
         assert!(!is_failing(700, 40, 31, 1), "a single failure");
+    }
+
+    #[test]
+    fn successes_between_two_bursts_of_failures_do_not_hide_the_second() {
+        let mut is_failing = new_history();
+        assert!(!is_failing(0, 0, 0, 0));
+        assert!(!is_failing(3, 0, 60, 0), "a burst of rejections");
+        assert!(!is_failing(6, 3, 60, 0));
+        assert!(!is_failing(9, 3, 60, 0));
+        assert!(!is_failing(12, 3, 65, 5), "five begin a long backoff");
+        assert!(!is_failing(64, 3, 65, 5), "the first burst is too old");
+        assert!(is_failing(69, 3, 65, 5));
     }
 
     #[test]

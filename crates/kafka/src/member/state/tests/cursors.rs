@@ -236,6 +236,31 @@ fn partitions_that_do_not_fit_into_the_cursor_continue_too() {
 }
 
 #[test]
+fn a_full_cursor_keeps_the_uncommitted_partitions_of_earlier_responses() {
+    const LAST: i32 = 4_999;
+    const START: i64 = 1 << 40;
+    let id: sluice_types::ConsumerId = "c-1".parse().unwrap();
+    let mut state = state();
+    let starts = Vec::from_iter((0..=LAST).map(|partition| (partition, START)));
+    state.assign(&offsets(&starts), 4, true);
+    let mut cursor = state.next_cursor();
+    for partition in [LAST, 7] {
+        let index = state.partition_index("t", partition).unwrap();
+        assert!(state.accept_record(index, offset(START)));
+        state.add_to_response(index, offset(START));
+        state.begin_delivery();
+        cursor = Cursor::decode(&state.next_cursor().encode(&id), &id).unwrap();
+        state.resume_after(&cursor);
+    }
+    let committed = state.valid_positions(&cursor);
+    assert!(committed.len() < starts.len(), "the cursor must be full");
+    assert_eq!(
+        committed.get(&topic_partition(LAST)),
+        Some(&offset(START + 1))
+    );
+}
+
+#[test]
 fn a_manual_assignment_makes_cursors_of_before_worthless() {
     let mut state = state();
     let subscribed = state.next_cursor();

@@ -322,8 +322,11 @@ fn assert_same_as_nothing(response: &ApiResponse, nothing: &ApiResponse, paths: 
 
 /// Sends a request to every route of a port. `client` returns a client of this port for a
 /// principal.
-async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiClient) {
-    let node = NodeWithRules::shared().await;
+async fn check_every_route(
+    node: &NodeWithRules,
+    anonymous: &ApiClient,
+    client: impl Fn(&str) -> ApiClient,
+) {
     let topic = create_topic("billing", 2).await;
     let document = anonymous.call(Method::GET, "/openapi.json", ()).await;
     let document = document.expect(200).json;
@@ -425,14 +428,17 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
 
 #[tokio::test]
 async fn every_route_of_the_client_port_is_open_to_the_right_principal_only() {
-    let node = NodeWithRules::shared().await;
-    check_every_route(&node.node.client(), |principal| node.client(principal)).await;
+    let node = NodeWithRules::start().await;
+    check_every_route(&node, &node.node.client(), |principal| {
+        node.client(principal)
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn every_route_of_the_admin_port_needs_the_right_for_it() {
-    let node = NodeWithRules::shared().await;
-    check_every_route(&node.node.admin(), |principal| node.admin(principal)).await;
+    let node = NodeWithRules::start().await;
+    check_every_route(&node, &node.node.admin(), |principal| node.admin(principal)).await;
 }
 
 /// The address from which the clients of `billing` seem to come.
@@ -613,7 +619,7 @@ async fn a_second_principal_learns_nothing_about_the_first_from_any_route() {
 
 #[tokio::test]
 async fn every_route_applies_the_filter_of_a_role_or_refuses() {
-    let node = NodeWithRules::shared().await;
+    let node = NodeWithRules::start().await;
     let topic = create_topic("billing", 0).await;
     let records = [("bob", "foreign"), ("alice2", "foreign"), ("alice", "hers")];
     let records = records.map(|(key, value)| TestRecord::value(value).key(key));
@@ -629,7 +635,7 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     for (path, item) in document.expect(200)["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
             let method = method.to_uppercase();
-            let call = call_of(node, "alice", &method, path, &topic).await;
+            let call = call_of(&node, "alice", &method, path, &topic).await;
             let response = alice
                 .clone()
                 .ending_streams_at(if path == "/api/events/stream" {

@@ -12,17 +12,19 @@ use super::every_route::{
 };
 use super::{DEADLINE, billing_session, subscribe};
 use crate::access::kafka_acls::kafka;
-use crate::access::kafka_acls::logins::{add_user, login, shared_node};
+use crate::access::kafka_acls::logins::{add_user, login, node_builder};
 
 /// The key and the value of every record of `billing`.
 const CONTENT: &str = "confidential";
 
 /// `billing` may do everything with its topics and groups, `viewer` may describe them, and `shop` has
 /// only its own.
-struct NodeWithLogins(&'static TestNode);
+struct NodeWithLogins(TestNode);
 
 impl NodeWithLogins {
-    async fn shared() -> Self {
+    /// Each test has its own node, which would otherwise keep checking that test's queues until the last
+    /// test has ended.
+    async fn start(lag_interval: &str) -> Self {
         static HAS_USERS: SharedFixture<()> = SharedFixture::empty();
         let add_users = async || {
             let kafka = kafka().await;
@@ -45,7 +47,9 @@ impl NodeWithLogins {
             }
         };
         HAS_USERS.get_or_init(add_users).await;
-        Self(shared_node().await)
+        let builder = node_builder(kafka().await).await;
+        let builder = builder.env("SLUICE_METRICS__LAG_INTERVAL", lag_interval);
+        Self(builder.start().await)
     }
 }
 
@@ -75,7 +79,7 @@ async fn create_topic(team: &str, content: &str) -> String {
 
 #[tokio::test]
 async fn no_route_gives_a_login_what_its_acls_deny() {
-    let node = NodeWithLogins::shared().await;
+    let node = NodeWithLogins::start("30s").await;
     let topic = create_topic("billing", CONTENT).await;
     let [billing, viewer, shop] = ["billing", "viewer", "shop"].map(|it| node.client(it));
     let wrong = node.0.client().with_login(&user_of("billing"), "wrong");
@@ -133,7 +137,7 @@ async fn no_route_gives_a_login_what_its_acls_deny() {
 
 #[tokio::test]
 async fn no_route_of_the_rest_proxy_gives_a_login_what_its_acls_deny() {
-    let node = NodeWithLogins::shared().await;
+    let node = NodeWithLogins::start("30s").await;
     let topic = create_topic("billing", CONTENT).await;
     let group = unique("billing-group");
     let kafka = kafka().await;
@@ -188,7 +192,7 @@ async fn no_route_of_the_rest_proxy_gives_a_login_what_its_acls_deny() {
 
 #[tokio::test]
 async fn a_login_sees_nothing_that_the_node_has_measured_or_recorded_of_others() {
-    let node = NodeWithLogins::shared().await;
+    let node = NodeWithLogins::start("1s").await;
     let [billing, shop] = ["billing", "shop"].map(|it| node.client(it));
     let topic = create_topic("billing", CONTENT).await;
     let session = billing_session(&topic);

@@ -136,16 +136,19 @@ struct NodeWithRules {
 impl NodeWithRules {
     async fn shared() -> &'static Self {
         static SHARED: SharedFixture<NodeWithRules> = SharedFixture::empty();
-        let start = async || {
-            let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
-            let node = TestNode::builder()
-                .kafka(TestKafka::shared().await)
-                .env("SLUICE_CLUSTER__NODE_NAME", NODE_NAME)
-                .access(&access);
-            let node = node.start().await;
-            NodeWithRules { node, access }
-        };
-        SHARED.get_or_init(start).await
+        SHARED.get_or_init(Self::start).await
+    }
+
+    /// Starts a node for one test. The shared one would keep running that test's queues until the last
+    /// test has ended.
+    async fn start() -> Self {
+        let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
+        let node = TestNode::builder()
+            .kafka(TestKafka::shared().await)
+            .env("SLUICE_CLUSTER__NODE_NAME", NODE_NAME)
+            .access(&access);
+        let node = node.start().await;
+        Self { node, access }
     }
 
     /// Returns a client of the client port that sends the key of this principal.

@@ -59,7 +59,7 @@ async fn add_team(kafka: &TestKafka) -> String {
     name
 }
 
-async fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
+pub(crate) async fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
     add_user(kafka, "admin").await;
     let builder = TestNode::builder().bootstrap(&kafka.sasl_bootstrap());
     SETTINGS
@@ -68,15 +68,12 @@ async fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
 }
 
 /// Returns a node without an access file.
-pub(crate) async fn shared_node() -> &'static TestNode {
+async fn shared_node() -> &'static TestNode {
     static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         let builder = node_builder(kafka().await).await;
         let builder = builder.env("SLUICE_HTTP__TRUSTED_PROXIES", "127.0.0.1");
-        builder
-            .env("SLUICE_METRICS__LAG_INTERVAL", "1s")
-            .start()
-            .await
+        builder.start().await
     };
     NODE.get_or_init(start).await
 }

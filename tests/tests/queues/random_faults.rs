@@ -121,6 +121,7 @@ async fn inject_fault(
 }
 
 #[tokio::test]
+#[ignore = "takes a minute of CPU time: make soak"]
 async fn every_message_is_done_or_a_dead_letter_through_all_faults() {
     pass_all_faults(TestKafka::start().await).await;
 }

@@ -427,6 +427,7 @@ async fn soak_each_transfer_is_booked_once_while_a_node_loses_kafka() {
 }
 
 #[tokio::test]
+#[ignore = "takes more than a minute of CPU time: make soak"]
 async fn each_transfer_is_booked_once_and_in_order() {
     run_bank(Faults::Processes, Spread::NARROW, fault_duration(0.0)).await;
 }

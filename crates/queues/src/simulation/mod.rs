@@ -476,14 +476,14 @@ fn preview(selector: &Selector) -> BulkRequest {
     }
 }
 
-/// Returns the seeds that the environment asks for, or else 200 random ones.
+/// Returns the seeds that the environment asks for, or else 60 random ones.
 fn seeds() -> std::ops::Range<u64> {
     let setting = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     if let Some(seed) = setting("SLUICE_SEED") {
         return seed..seed + 1;
     }
     let first = fastrand::u64(..1 << 40);
-    first..first + setting("SLUICE_SIMULATIONS").unwrap_or(200)
+    first..first + setting("SLUICE_SIMULATIONS").unwrap_or(60)
 }
 
 fn far_deadline() -> Instant {

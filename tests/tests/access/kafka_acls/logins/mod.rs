@@ -68,7 +68,7 @@ pub(crate) async fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
 }
 
 /// Returns a node without an access file.
-async fn shared_node() -> &'static TestNode {
+pub(crate) async fn shared_node() -> &'static TestNode {
     static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         let builder = node_builder(kafka().await).await;

@@ -229,6 +229,7 @@ impl Feed {
             state.buffer.clear();
         }
         if is_new_topic
+            || log.id != before.id
             || matches!(state.reader, Reader::Lost | Reader::Failed(_))
             || log.offsets.len() > before.offsets.len()
             || !log.has_same_login(&before)

@@ -12,13 +12,14 @@ async fn recreate(kafka: &TestKafka, topic: &str, records: i64) {
     produce(kafka, topic, 0, 0..records).await;
 }
 
-/// Polls until the consumer has returned the first `count` records in order.
+/// Checks that the consumer's next records are the first `count` of the topic.
 async fn read_from_beginning(consumer: &Consumer, count: i64) {
     let expected: Vec<_> = (0..count).map(|offset| (0, offset)).collect();
     let mut seen = Vec::new();
-    while !seen.ends_with(&expected) {
+    while seen.len() < expected.len() {
         seen.extend(partition_offsets(&read(consumer, 1).await));
     }
+    assert_eq!(seen, expected);
 }
 
 #[tokio::test]

@@ -79,6 +79,18 @@ async fn a_topic_that_is_created_again_is_reported_and_read_from_its_beginning()
 }
 
 #[tokio::test]
+async fn no_record_of_a_new_topic_comes_before_it_is_reported() {
+    let topic = TestTopic::create(1).await;
+    let (mut stream, _) = open(topic.client(), topic.name(), "").await;
+    topic.produce([number(0, 0)]).await;
+    values(&mut stream, 1).await;
+    topic.recreate(1).await;
+    topic.produce((1..4).map(|n| number(0, n))).await;
+    assert_eq!(next(&mut stream).await.name, "recreated");
+    assert_eq!(values(&mut stream, 3).await.0, [1, 2, 3]);
+}
+
+#[tokio::test]
 async fn new_partitions_are_read_from_their_beginning() {
     let topic = TestTopic::create(1).await;
     let client = topic.client();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_kafka::member::{
-    FoundStarts, GroupConnection, StartFinder, leave_group, start_overrides_at,
+    FoundStarts, GroupConnection, StartFinder, compare_topic_ids, leave_group, start_overrides_at,
 };
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
@@ -145,6 +145,12 @@ async fn prepare(
     metadata.pending_handover = None;
     let connection = connect(setup, &metadata.mode).await?;
     connection.note_topic_ids(&topic_ids);
+    // The session will be opened again for a recreated topic, and would repeat what it has read there.
+    for topic in compare_topic_ids(&topic_ids, &metadata.known_topics).recreated {
+        if let Some(former) = metadata.known_topics.ids(&topic).first() {
+            connection.consumer.pin_topic_id(&topic, *former);
+        }
+    }
     let finder = &before.finder;
     let mut found = finder.try_find(&connection, &existing, &metadata).await?;
     metadata.start_overrides =

@@ -377,6 +377,12 @@ impl KafkaConsumer {
         topic_ids(self.consumer().client(), topics, wait)
     }
 
+    /// Fetches this topic only while it has this id, so that no position of the old topic is used in
+    /// one that was created again.
+    pub fn pin_topic_id(&self, topic: &TopicName, id: TopicId) {
+        ffi::pin_topic_id(self.consumer().client(), topic, id);
+    }
+
     /// *Blocking.* Returns whether any broker answers a request.
     pub fn probe(&self, topic: &TopicName, wait: Duration) -> bool {
         self.consumer()

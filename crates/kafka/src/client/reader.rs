@@ -8,12 +8,14 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use sluice_runtime::{Deadline, Headroom};
-use sluice_types::{Offsets, Partition, RecordRef, TopicName, TopicPartition};
+use sluice_types::{Offsets, Partition, RecordRef, TopicId, TopicName, TopicPartition};
 
 use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
 use super::errors::code_to_error;
-use super::ffi::{NativeRecord, RecordQueue, create_observed, request_missing_metadata};
+use super::ffi::{
+    NativeRecord, RecordQueue, create_observed, pin_topic_id, request_missing_metadata,
+};
 use super::partition_lists::{add_offset, offset_list};
 use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, LoggingContext};
 use crate::{Config, Error};
@@ -99,6 +101,11 @@ impl PartitionReader {
             failures: FetchFailures::default(),
             login: login.clone(),
         })
+    }
+
+    /// Reads this topic only while it has this id.
+    pub(crate) fn pin_topic_id(&self, topic: &TopicName, id: TopicId) {
+        pin_topic_id(self.parts.consumer.client(), topic, id);
     }
 
     /// Reads these partitions from these offsets, and no others.

@@ -161,13 +161,14 @@ impl GroupConnection {
         self.manual.is_none()
     }
 
-    /// Notes the ids of topics. The first id of a topic stays: the positions belong to that topic,
-    /// and a recreated one is read through a new connection.
+    /// Notes the ids of topics, and fetches by them. The first id of a topic stays: the positions belong
+    /// to that topic, and a recreated one is read through a new connection.
     pub fn note_topic_ids(&self, ids: &BTreeMap<TopicName, TopicId>) {
         let mut known = self.topic_ids();
         for (topic, id) in ids {
             if !known.contains_key(topic) {
                 known.insert(topic.clone(), *id);
+                self.consumer.pin_topic_id(topic, *id);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Topic ids show that a topic was deleted and created again under the same name.
 //!
-//! The offsets of the old topic mean nothing in the new one, which is read from its beginning. The
-//! Kafka consumer does not notice the difference. It continues at the old offset. Or it reads
-//! nothing any more: if the old partition had a higher leader epoch, the consumer ignores the
-//! brokers' metadata about the new one as outdated. So the topic needs a new Kafka consumer.
+//! The offsets of the old topic mean nothing in the new one, which is read from its beginning. So a
+//! Kafka consumer fetches only by a recorded id, and gets nothing from the new topic until the member
+//! has noticed it. That topic then needs a new Kafka consumer: if the old partition had a higher leader
+//! epoch, the old consumer ignores the brokers' metadata about the new one as outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,6 +125,10 @@ impl<U> GroupMember<U> {
         known.add_ids(&changes.new_ids);
         if let Some(connection) = &self.connection {
             connection.note_topic_ids(ids);
+            // The first id may be from an outdated broker. Fetches by it would fail for ever.
+            for (topic, id) in ids {
+                connection.consumer.pin_topic_id(topic, *id);
+            }
         }
         None
     }

@@ -119,7 +119,8 @@ impl TopicLog {
     }
 
     /// Creates a Kafka consumer for this topic, which reads only committed records. A broker holds
-    /// its fetches back for `fetch_wait` if there are none. *Blocks.*
+    /// its fetches back for `fetch_wait` if there are none. It gets nothing from a later topic of the
+    /// same name. *Blocks.*
     ///
     /// # Errors
     /// [`Error::KafkaUserUnavailable`], [`Error::LimitReached`], [`Error::Internal`].
@@ -142,8 +143,12 @@ impl TopicLog {
             ("fetch.wait.max.ms", &fetch_wait),
         ];
         let login = &self.login;
+        let reader = PartitionReader::create(config, login, closer.clone(), &properties, headroom)?;
+        if let Some(id) = self.id.filter(|_| !config.has_embedded_broker) {
+            reader.pin_topic_id(&self.topic, id);
+        }
         Ok(LogReader {
-            reader: PartitionReader::create(config, login, closer.clone(), &properties, headroom)?,
+            reader,
             topic: self.topic.clone(),
         })
     }

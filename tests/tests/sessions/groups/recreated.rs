@@ -9,7 +9,7 @@ use sluice_tests::{
 
 use crate::sessions::groups::DEADLINE;
 
-/// Polls until the last records of the session are these offsets of partition 0, in order.
+/// Checks that the session's next records are these offsets of partition 0.
 async fn read_until(session: &TestSession, expected: std::ops::Range<i64>, by_cursor: bool) {
     let expected: Vec<(i32, i64)> = expected.map(|offset| (0, offset)).collect();
     let mut seen = Vec::new();
@@ -25,10 +25,11 @@ async fn read_until(session: &TestSession, expected: std::ops::Range<i64>, by_cu
             let polled = session.poll(poll).await;
             after = polled["cursor"].clone();
             seen.extend(partition_offsets(polled.records()));
-            seen.ends_with(&expected).then_some(()).ok_or(seen.clone())
+            seen.len() >= expected.len()
         },
     )
     .await;
+    assert_eq!(seen, expected);
 }
 
 #[tokio::test]
@@ -165,6 +166,30 @@ async fn a_manually_assigned_topic_that_was_created_again_is_read_from_its_begin
     topic.recreate(1).await;
     topic.write(0, 8).await;
     read_until(&session, 0..8, false).await;
+}
+
+#[tokio::test]
+async fn a_topic_that_was_created_again_before_it_is_assigned_again_is_read_once() {
+    let other = TestTopic::create(1).await;
+    let topic = TestTopic::create(1).await;
+    let session = other.subscribe(json!({})).await;
+    let assign = async |to: &TestTopic| {
+        let partitions = json!({"topics": {to.name(): [0]}});
+        let assigned = to.client().assign(session.id(), partitions).await;
+        assigned.expect(200);
+    };
+    assign(&topic).await;
+    assign(&other).await;
+    topic.recreate(1).await;
+    topic.write(0, 8).await;
+    assign(&topic).await;
+    read_until(&session, 0..8, false).await;
+    session.commit(()).await.expect(200);
+    let commits = (topic.kafka()).committed_with_metadata(session.group(), topic.name());
+    let (_, metadata) = commits.await.unwrap().remove(&0).unwrap();
+    // The start of the new topic is recorded like a seek. If that came later, the records would repeat.
+    let seek_count = metadata.split(' ').nth(2);
+    assert_eq!(seek_count, Some("1"), "{metadata}");
 }
 
 #[tokio::test]

@@ -72,6 +72,8 @@ pub(crate) use responses::{
     ResponseObserver, create_observed, guard_commits, guard_joins, record_responses,
 };
 pub(crate) use send_queue::{WITHDRAWN, Withdrawable, withdraw};
-pub(crate) use topic_ids::{brokers_known_to, leaders_known_to, topic_ids, unreadable_topics};
+pub(crate) use topic_ids::{
+    brokers_known_to, leaders_known_to, pin_topic_id, topic_ids, unreadable_topics,
+};
 pub(crate) use topics::{add_partitions, create_topic, delete_topic};
 pub(crate) use writer_offsets::{alter_group_offsets, group_offsets, send_offsets};

@@ -1,4 +1,5 @@
 //! Asks Kafka for the ids of topics and the right to read them, and one broker for their leaders and the other brokers.
+//! It also pins the id by which a consumer fetches a topic.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
@@ -13,6 +14,31 @@ use super::admin::items;
 use super::conversion::{borrow_array, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
 use crate::client::known_brokers::join_address;
+
+unsafe extern "C" {
+    /// Added by `28-pinned-topic-id.patch`.
+    fn sluice_pin_topic_id(
+        client: *mut sys::rd_kafka_t,
+        topic: *const c_char,
+        most_significant_bits: i64,
+        least_significant_bits: i64,
+    );
+}
+
+/// Makes a consumer fetch `topic` only by this id. If the topic is created again, Kafka refuses the
+/// fetches, as for a deleted topic. Brokers before 3.1 are asked by name, and refuse nothing.
+pub(crate) fn pin_topic_id<C: rdkafka::ClientContext>(
+    client: &rdkafka::client::Client<C>,
+    topic: &TopicName,
+    id: TopicId,
+) {
+    let Ok(name) = c_string(topic.as_str()) else {
+        return;
+    };
+    let [high, low] = [id.get() >> 64, id.get()].map(|half| (half as u64).cast_signed());
+    // SAFETY: the client and the name live through the call, which copies the name.
+    unsafe { sluice_pin_topic_id(client.native_ptr(), name.as_ptr(), high, low) }
+}
 
 /// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
 ///

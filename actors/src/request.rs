@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sluice_formats::SchemaRights;
 use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
 use sluice_runtime::telemetry::traces::TraceSpan;
@@ -45,6 +46,7 @@ pub struct PollRequest {
     pub shared: Option<SharedPoll>,
     /// The principal whose share of the node's limits the poll uses. `None` if they are not divided.
     pub principal: Option<PrincipalName>,
+    pub schema_rights: SchemaRights,
     /// The span of the request. It is linked to the spans that have written the records.
     pub trace: TraceSpan,
 }

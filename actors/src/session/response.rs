@@ -340,6 +340,7 @@ mod tests {
             trace: TraceSpan::default(),
             shared: None,
             principal: None,
+            schema_rights: sluice_formats::SchemaRights::ALL,
         };
         let payloads = PayloadWriter {
             format: MessageFormat::new(None, Some(Format::String)),

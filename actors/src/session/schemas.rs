@@ -1,20 +1,19 @@
 //! Fetches the schemas of a session's records in the background, while the records wait.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_formats::{KnownSchemas, RegisteredSchema, SchemaError, SchemaId};
+use sluice_formats::{KnownSchemas, ReadSchema, SchemaError, SchemaId};
 use sluice_kafka::Error;
 use sluice_runtime::Deadline;
-use sluice_types::PrincipalName;
 use tokio::time::Instant;
 
 use super::setup::Setup;
+use crate::PollRequest;
 
 /// How long the session waits after a failed request to the schema registry.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-pub(super) type FetchedSchema = Result<Arc<RegisteredSchema>, SchemaError>;
+pub(super) type FetchedSchema = Result<ReadSchema, SchemaError>;
 
 /// The schemas of a session, and the state of its requests for them.
 pub(super) struct Schemas {
@@ -75,7 +74,7 @@ impl Schemas {
         &mut self,
         setup: &Setup,
         id: SchemaId,
-        principal: Option<&PrincipalName>,
+        poll: &PollRequest,
     ) -> Option<impl Future<Output = FetchedSchema> + use<>> {
         let is_recent = |failure: &Failure| failure.at.elapsed() < RETRY_DELAY;
         if self.is_fetching || self.last_failure.as_ref().is_some_and(is_recent) {
@@ -86,12 +85,13 @@ impl Schemas {
             return None;
         };
         self.is_fetching = true;
-        let registry = registry.of(principal);
+        let registry = registry.of(poll.principal.as_ref());
+        let rights = poll.schema_rights.clone();
         Some(async move {
             // The client of the schema registry has its own timeouts, which end the request
             // earlier.
             let deadline = Deadline::after(registry.max_duration() * 2);
-            registry.by_id(id, deadline).await
+            registry.for_reader(id, &rights, deadline).await
         })
     }
 

@@ -22,8 +22,8 @@
 //! `rules_file.rs` reads the access file again when it changes, and has `kafka_users.rs` read the
 //! credentials of its Kafka users. `limits.rs` limits what a principal sends in a second, with the
 //! buckets in `bucket_table.rs` and what other nodes report in `rate_usage.rs`.
-//! `audit/` writes the audit log, and `usage/` counts what each
-//! principal does.
+//! `schema_rights.rs` says which schemas a reader may see. `audit/` writes the audit log, and `usage/`
+//! counts what each principal does.
 
 #![forbid(unsafe_code)]
 
@@ -39,6 +39,7 @@ mod metrics;
 mod rate_usage;
 mod remote_end;
 mod rules_file;
+mod schema_rights;
 mod status_metrics;
 mod tokens;
 pub mod usage;
@@ -53,3 +54,4 @@ pub use logins::{KafkaLogins, STREAM_CHECK_INTERVAL};
 pub use metrics::DecisionMetrics;
 pub use rate_usage::RateUsage;
 pub use rules_file::{QueryCheck, RulesFileError, add_logins, load_rules};
+pub use schema_rights::schema_rights;

@@ -36,8 +36,9 @@ pub use json::{
 pub use output_format::{HeadersFormat, JsonDialect, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema, tree_bytes};
 pub use schema_registry::{
-    CachedSchemaRegistry, RegisteredSchema, Registration, RegistrationError, SchemaDefinition,
-    SchemaDocument, SchemaDraft, SchemaError, SchemaQuery, SchemaReference, SchemaRegistryConfig,
-    SchemaRegistryCredentials, SchemaTopics, check_certificates,
+    CachedSchemaRegistry, ReadSchema, RegisteredSchema, Registration, RegistrationError,
+    SchemaDefinition, SchemaDocument, SchemaDraft, SchemaError, SchemaQuery, SchemaReference,
+    SchemaRegistryConfig, SchemaRegistryCredentials, SchemaRights, SchemaTopics, SubjectRights,
+    check_certificates,
 };
 pub use worker::{WORKER_VARIABLE, WorkerConfig, run_worker};

@@ -197,7 +197,7 @@ pub(crate) async fn fetch(
     let id = payloads.missing_schema(&record(Some(value), headers));
     let id = id.unwrap();
     let found = registry.by_id(id, Deadline::after(LONG)).await;
-    schemas.store(id, found).unwrap();
+    schemas.store(id, found.map(Into::into)).unwrap();
     (id, schemas)
 }
 
@@ -394,7 +394,7 @@ fn a_format_that_panics_ends_nothing() {
     });
     let mut schemas = KnownSchemas::default();
     let headers = RecordHeaders::empty();
-    let stored = schemas.store(registered.id, Ok(Arc::clone(&registered)));
+    let stored = schemas.store(registered.id, Ok(Arc::clone(&registered).into()));
     stored.unwrap();
     let got = read_value(&schemas, Format::Avro, &[0, 0, 0, 0, 1], headers);
     assert_eq!(got["value"], "AAAAAAE=");

@@ -474,13 +474,22 @@ impl Admin<'_> {
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
     pub async fn unreadable_topics(&self, topics: Vec<TopicName>) -> Result<Vec<TopicName>, Error> {
+        let mut shown = self.read_rights(topics).await?;
+        shown.retain(|(_, can_read)| !can_read);
+        Ok(shown.into_iter().map(|(topic, _)| topic).collect())
+    }
+
+    /// Returns those of these different topics that Kafka shows, and whether this identity may read each.
+    pub(crate) async fn read_rights(
+        &self,
+        topics: Vec<TopicName>,
+    ) -> Result<Vec<(TopicName, bool)>, Error> {
         // The embedded broker has no ACLs.
         if topics.is_empty() || self.kafka.config.has_embedded_broker {
-            return Ok(Vec::new());
+            return Ok(topics.into_iter().map(|topic| (topic, true)).collect());
         }
         self.run(move |cluster, deadline| {
-            ffi::unreadable_topics(cluster.native(), &topics, deadline.remaining())
-                .map_err(code_to_error)
+            ffi::read_rights(cluster.native(), &topics, deadline.remaining()).map_err(code_to_error)
         })
         .await
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use sluice_access::schema_rights;
 use sluice_api_types::queues::{PushLimit, PushState};
 use sluice_cluster::peers::{Peers, ask_living_nodes};
 use sluice_cluster::queues::Finish;
@@ -338,12 +339,15 @@ impl<P: Peers + Clone> Pusher<P> {
             _ => new_client(&parts.settings, tls)?,
         };
         let principal = caller.sharing_principal();
+        let encoder = parts
+            .encoder
+            .for_reader(schema_rights(&caller, &parts.kafka));
         Ok(Endpoint {
             closes_next: last.map_or_else(Arc::default, |it| Arc::clone(&it.closes_next)),
             push: push.clone(),
             target,
             client,
-            encoder: parts.encoder.with_inline_allowance(Allowance::BRIEF),
+            encoder: encoder.with_inline_allowance(Allowance::BRIEF),
             clock: Arc::clone(&parts.clock),
             usage: Arc::clone(&parts.usage),
             memory: parts.response_budget.of(principal),

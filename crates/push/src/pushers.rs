@@ -19,6 +19,7 @@ use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::ClusterQueues;
 use sluice_config::{Config, PushSettings};
 use sluice_formats::RecordEncoder;
+use sluice_kafka::Kafka;
 use sluice_raft::RegistryHandle;
 use sluice_runtime::{Budget, Capacity, Count, ResponseBudget, Tasks, register_scraped};
 use sluice_types::{Clock, QueueName};
@@ -43,6 +44,7 @@ pub struct PushParts {
     pub queues: ClusterQueues,
     pub rules: watch::Receiver<Option<Arc<Rules>>>,
     pub usage: Arc<Usage>,
+    pub kafka: Arc<Kafka>,
     pub encoder: RecordEncoder,
     pub response_budget: ResponseBudget,
     pub clock: Arc<dyn Clock>,

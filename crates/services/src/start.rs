@@ -115,6 +115,7 @@ impl Services {
             queues: queues.clone(),
             rules: parts.access.watch_rules(),
             usage: usage.clone(),
+            kafka: kafka.clone(),
             encoder: record_encoder.clone(),
             response_budget: response_budget.clone(),
             clock: parts.clock.clone(),

@@ -93,6 +93,7 @@ impl TopicStreams {
             filter: Arc::clone(&stream.filter),
             format: stream.format,
             headers: stream.headers,
+            schema_rights: stream.schema_rights.clone(),
         };
         let principal = stream.principal.as_ref();
         let reading = self

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter};
+use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter, SchemaRights};
 use sluice_kafka::{Error as KafkaError, TailBody, TailWriter, TopicLog};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -39,6 +39,7 @@ pub struct StreamSpec {
     pub filter: Arc<ReadFilter>,
     pub format: MessageFormat,
     pub headers: HeadersFormat,
+    pub schema_rights: SchemaRights,
     pub identity: KafkaIdentity,
     /// Whose share of the node's limits the stream uses.
     pub principal: Option<PrincipalName>,
@@ -87,7 +88,12 @@ impl TopicStreams {
             Start::Time(time) => log.offsets_at(*time, deadline).await?,
             Start::Last(count) => {
                 let starts = Arc::new(Mutex::new(ends()));
-                let finder = StartFinder(spec.format, Arc::clone(&spec.filter), starts.clone());
+                let finder = StartFinder {
+                    format: spec.format,
+                    filter: Arc::clone(&spec.filter),
+                    schema_rights: spec.schema_rights.clone(),
+                    starts: starts.clone(),
+                };
                 let topic = log.topic.clone();
                 let principal = spec.principal.as_ref();
                 let tail = &self.0.tail;
@@ -153,19 +159,28 @@ fn name(log: &TopicLog, partition: usize) -> Option<TopicPartition> {
 }
 
 /// A search that moves the offset of each partition back to the oldest of the newest records.
-struct StartFinder(MessageFormat, Arc<ReadFilter>, Arc<Mutex<Vec<i64>>>);
+struct StartFinder {
+    format: MessageFormat,
+    filter: Arc<ReadFilter>,
+    schema_rights: SchemaRights,
+    starts: Arc<Mutex<Vec<i64>>>,
+}
 
 impl TailWriter for StartFinder {
     fn format(&self) -> MessageFormat {
-        self.0
+        self.format
+    }
+
+    fn schema_rights(&self) -> SchemaRights {
+        self.schema_rights.clone()
     }
 
     fn filter(&self) -> ReadFilter {
-        (*self.1).clone()
+        (*self.filter).clone()
     }
 
     fn write(&self, records: &[RecordRef<'_>], _: PayloadWriter<'_>, _: u64) -> TailBody {
-        let mut starts = self.2.lock();
+        let mut starts = self.starts.lock();
         for record in records {
             if let Some(start) = starts.get_mut(record.partition as usize) {
                 *start = record.offset.get().min(*start);

@@ -588,7 +588,10 @@ impl TopicStream {
         let registry = feed.shared.kafka.schemas.as_ref();
         let registry = registry.ok_or(KafkaError::SchemaRegistryNotConfigured)?;
         let registry = registry.of(self.spec.principal.as_ref());
-        let found = registry.by_id(id, Deadline::after(SCHEMA_TIMEOUT)).await;
+        let deadline = Deadline::after(SCHEMA_TIMEOUT);
+        let found = registry
+            .for_reader(id, &self.spec.schema_rights, deadline)
+            .await;
         let stored = self.schemas.store(id, found);
         self.schemas.release();
         stored.map_err(KafkaError::SchemaRegistryUnavailable)

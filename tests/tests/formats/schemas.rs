@@ -44,14 +44,14 @@ pub(super) async fn look_up(client: &ApiClient, query: &str) -> ApiResult {
     client.call(Method::GET, &path, ()).await
 }
 
-async fn messages(client: &ApiClient, topic: &str, query: &str) -> Vec<Value> {
+pub(super) async fn messages(client: &ApiClient, topic: &str, query: &str) -> Vec<Value> {
     let path = format!("/messages/{topic}?{query}");
     let response = client.call(Method::GET, &path, ()).await.expect(200);
     response.json.as_array().unwrap().clone()
 }
 
 /// Polls until this number of records has arrived.
-async fn poll(client: &ApiClient, id: &str, count: usize) -> Vec<Value> {
+pub(super) async fn poll(client: &ApiClient, id: &str, count: usize) -> Vec<Value> {
     let mut records = Vec::new();
     while records.len() < count {
         let polled = client.consume(id, json!({})).await.expect(200);
@@ -61,7 +61,7 @@ async fn poll(client: &ApiClient, id: &str, count: usize) -> Vec<Value> {
     records
 }
 
-fn all(records: &[Value], member: &str) -> Value {
+pub(super) fn all(records: &[Value], member: &str) -> Value {
     records.iter().map(|it| it[member].clone()).collect()
 }
 

@@ -312,8 +312,8 @@ impl SessionActor {
     }
 
     fn fetch_schema(&mut self, id: SchemaId, ctx: &mut Ctx) {
-        let principal = self.polls.current().and_then(WaitingPoll::principal);
-        let Some(fetching) = self.schemas.fetch(&self.setup, id, principal) else {
+        let poll = self.polls.current().map(WaitingPoll::request);
+        let Some(fetching) = poll.and_then(|poll| self.schemas.fetch(&self.setup, id, poll)) else {
             return;
         };
         self.spawn(ctx, fetching, move |fetched, actor, ctx| {

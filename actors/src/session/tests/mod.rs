@@ -301,6 +301,7 @@ pub(super) fn poll() -> PollRequest {
         cursor: None,
         shared: None,
         principal: None,
+        schema_rights: sluice_formats::SchemaRights::ALL,
         trace: Default::default(),
     }
 }

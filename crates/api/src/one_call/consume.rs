@@ -7,6 +7,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_access::schema_rights;
 use sluice_access_rules::Caller;
 use sluice_actors::{PollRequest, ResumeFrom, SharedPoll};
 use sluice_api_types::sessions::Gap;
@@ -304,6 +305,7 @@ impl OwnerCall for ConsumeParameters {
                 join_timeout: call.times.join_time_left,
             }),
             principal: call.caller().sharing_principal().cloned(),
+            schema_rights: schema_rights(call.caller(), &here.node.kafka),
         };
         let response = session.poll(poll, call.deadline()).await?;
         call.queueing_delay.get_or_init(|| response.queueing_delay);

@@ -110,7 +110,11 @@ async fn messages(request: &RequestContext, input: NewestMessages) -> Result<Rep
         &identity,
         principal,
         input.max_records,
-        MessagesWriter(input.format, input.filter),
+        MessagesWriter {
+            format: input.format,
+            filter: input.filter,
+            schema_rights: request.schema_rights(),
+        },
         deadline,
     );
     Ok(Reply::from_tail_records(reading.await?))

@@ -4,7 +4,8 @@ use std::io::Write;
 
 use sluice_actors::{ResponseSummary, ResponseWriter};
 use sluice_formats::{
-    MessageFormat, PayloadWriter, write_headers_object, write_integer, write_position, write_string,
+    MessageFormat, PayloadWriter, SchemaRights, write_headers_object, write_integer,
+    write_position, write_string,
 };
 use sluice_kafka::{TailBody, TailWriter};
 use sluice_runtime::work;
@@ -54,15 +55,23 @@ impl ResponseWriter for ConsumeWriter {
 }
 
 /// A writer of a JSON array of messages.
-pub(super) struct MessagesWriter(pub(super) MessageFormat, pub(super) ReadFilter);
+pub(super) struct MessagesWriter {
+    pub(super) format: MessageFormat,
+    pub(super) filter: ReadFilter,
+    pub(super) schema_rights: SchemaRights,
+}
 
 impl TailWriter for MessagesWriter {
     fn format(&self) -> MessageFormat {
-        self.0
+        self.format
+    }
+
+    fn schema_rights(&self) -> SchemaRights {
+        self.schema_rights.clone()
     }
 
     fn filter(&self) -> ReadFilter {
-        self.1.clone()
+        self.filter.clone()
     }
 
     fn write(

@@ -131,7 +131,8 @@ async fn record_as_json(
         .waiting_share(request.caller().sharing_principal());
     let deadline = request.times().work_deadline;
     let mut json = b"{".to_vec();
-    let writing = state.record_encoder.write_members(
+    let encoder = state.record_encoder.for_reader(request.schema_rights());
+    let writing = encoder.write_members(
         &mut json,
         record.borrowed(),
         (format, headers),

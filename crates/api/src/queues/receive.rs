@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
+use sluice_access::schema_rights;
 use sluice_api_types::queues::{ReceiveRequest, ReceiveResponse};
 use sluice_calls::problem::kafka_timeout;
 use sluice_cluster::queues::{
@@ -370,6 +371,8 @@ async fn write_reply(
     let mut held = StreamedResponse::from(waiting_share.hold_now(0));
     let mut count = 0;
     let trace = TraceSpan::current();
+    let rights = schema_rights(here.call.caller(), &state.kafka);
+    let encoder = state.record_encoder.for_reader(rights);
     for (index, message) in response.received.messages().iter().enumerate() {
         // The messages were chosen by their bytes, and their JSON can have many times as many.
         let start = body.len();
@@ -393,7 +396,6 @@ async fn write_reply(
         let headers = message.headers.iter();
         trace.link_record(headers.map(|it| (it.name, it.value)));
         let format = (parameters.format, parameters.headers_format);
-        let encoder = &state.record_encoder;
         // Only the first message waits for memory, because the response holds none yet.
         let writing = encoder.write_members(
             &mut body,

@@ -4,6 +4,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_access::schema_rights;
 use sluice_actors::{Commit, PollRequest, PollResponse, ResponseWriter, SessionError};
 
 use super::ToSession;
@@ -65,6 +66,7 @@ impl Poll {
             cursor: self.after.clone(),
             shared: None,
             principal: call.caller().sharing_principal().cloned(),
+            schema_rights: schema_rights(call.caller(), &here.node.kafka),
             trace: TraceSpan::current(),
         };
         let response = handle.poll(request, deadline).await?;

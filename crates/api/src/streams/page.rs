@@ -91,6 +91,7 @@ impl Input for ReadPage {
             filter: Arc::new(caller.read_filter(filter, std::slice::from_ref(&topic))),
             format: format.with(protobuf),
             headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
+            schema_rights: request.schema_rights(),
             identity: caller.kafka_identity(),
             principal: caller.sharing_principal().cloned(),
         };

@@ -62,6 +62,7 @@ impl Input for StreamRequest {
             filter,
             format: format.with(protobuf),
             headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
+            schema_rights: request.schema_rights(),
             identity: caller.kafka_identity(),
             principal: caller.sharing_principal().cloned(),
         }))

@@ -8,7 +8,7 @@ use sluice_types::{Format, RecordHeaders, RecordRef};
 
 use super::escape::{write_string, write_string_if_utf8};
 use super::headers::{write_headers_list, write_headers_object};
-use super::known_schemas::{KnownSchemas, RecordSchema};
+use super::known_schemas::{Audience, KnownSchemas, RecordSchema};
 use super::readable::is_readable;
 use crate::schema::{Framed, Part, Reason, shorten};
 use crate::{HeadersFormat, MessageFormat, SchemaId, needs_schema};
@@ -147,7 +147,9 @@ impl PayloadWriter<'_> {
             Some(format) => match Framed::of(part, bytes, headers)? {
                 Some(framed) => {
                     let start = out.len();
-                    let schema = self.schemas.write(out, framed, format, self.format)?;
+                    let schema =
+                        self.schemas
+                            .write(out, framed, format, self.format, Audience::Reader)?;
                     if is_text && work::allocate(out.len() - start).is_ok() {
                         let json = out.split_off(start);
                         write_text(out, &json)?;

@@ -9,7 +9,7 @@ use sluice_types::{Format, PrincipalName, RecordRef};
 
 use super::encode::{PayloadWriter, write_members};
 use super::{DetachedRecord, KnownSchemas};
-use crate::schema_registry::CachedSchemaRegistry;
+use crate::schema_registry::{CachedSchemaRegistry, SchemaRights};
 use crate::{Error, HeadersFormat, MessageFormat};
 
 /// A writer of records as JSON. Clones share the schemas.
@@ -21,17 +21,36 @@ pub struct RecordEncoder {
 
 struct RecordEncoderInner {
     registry: Option<CachedSchemaRegistry>,
+    rights: SchemaRights,
     known: Mutex<KnownSchemas>,
 }
 
 impl RecordEncoder {
+    /// Creates an encoder that uses all schemas.
     pub fn new(registry: Option<CachedSchemaRegistry>) -> Self {
         Self {
             inner: Arc::new(RecordEncoderInner {
                 registry,
+                rights: SchemaRights::ALL,
                 known: Mutex::default(),
             }),
             inline: Allowance::INLINE,
+        }
+    }
+
+    /// Returns an encoder for a reader with these rights. It shares the schemas only if it may see all.
+    #[must_use]
+    pub fn for_reader(&self, rights: SchemaRights) -> Self {
+        if !rights.is_limited() {
+            return self.clone();
+        }
+        Self {
+            inner: Arc::new(RecordEncoderInner {
+                registry: self.inner.registry.clone(),
+                rights,
+                known: Mutex::default(),
+            }),
+            inline: self.inline,
         }
     }
 
@@ -155,7 +174,10 @@ impl RecordEncoder {
             let Some(registry) = &self.inner.registry else {
                 return Err(Error::SchemaRegistryNotConfigured);
             };
-            let found = registry.of(principal).by_id(missing, deadline).await;
+            let registry = registry.of(principal);
+            let found = registry
+                .for_reader(missing, &self.inner.rights, deadline)
+                .await;
             let stored = self.inner.known.lock().store(missing, found);
             stored.map_err(Error::SchemaRegistryUnavailable)?;
         }

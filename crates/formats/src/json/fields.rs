@@ -10,6 +10,7 @@ use sluice_types::{
     RecordHeaders, RecordRef,
 };
 
+use super::known_schemas::Audience;
 use super::pointer::json_at_all;
 use super::{KnownSchemas, PayloadWriter};
 use crate::schema::{Framed, Part};
@@ -123,6 +124,17 @@ impl<'a> Field<'a> {
         Ok(self.content.insert(content).as_deref().map_err(|it| *it))
     }
 
+    /// Treats the key or value as undecodable from now on, if the reader may not see its schema.
+    fn hide_if_needed(&mut self, bytes: Option<&[u8]>, record: &RecordRef<'_>) {
+        if let Some(bytes) = bytes
+            && let Ok(Some(framed)) = Framed::of(self.part, bytes, record.headers)
+            && self.schemas.is_hidden(framed.id)
+            && self.schemas.was_looked_up(framed.id)
+        {
+            self.content = Some(Err(Match::Unknown));
+        }
+    }
+
     fn decode(&self, framed: Framed<'_>, format: Format) -> Result<Content<Vec<u8>>, SchemaId> {
         // Also after many unknown ids: the filter of a role hides a record that is not decoded.
         if !self.schemas.was_looked_up(framed.id) {
@@ -130,7 +142,9 @@ impl<'a> Field<'a> {
         }
         let mut json = Vec::new();
         let options = MessageFormat::new(None, None).with(self.options);
-        let written = self.schemas.write(&mut json, framed, format, options);
+        let written = self
+            .schemas
+            .write(&mut json, framed, format, options, Audience::Filter);
         Ok(written.map(|_| json).map_err(|_| Match::Unknown))
     }
 }
@@ -161,7 +175,15 @@ impl<'a> RecordFields<'a> {
             Some(required) => self.is_allowed(required)?,
             None => true,
         };
-        Ok(is_allowed && self.matches_all(&filter.requested)? != Match::No)
+        if !is_allowed || filter.requested.is_empty() {
+            return Ok(is_allowed);
+        }
+        // The client could otherwise test guesses at the fields of a hidden schema.
+        self.key.hide_if_needed(self.record.key, &self.record);
+        for value in &mut self.values {
+            value.hide_if_needed(self.record.value, &self.record);
+        }
+        Ok(self.matches_all(&filter.requested)? != Match::No)
     }
 
     fn is_allowed(&mut self, required: &BTreeSet<Filter>) -> Result<bool, SchemaId> {

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use super::{write_integer, write_string};
 use crate::schema::{Framed, Reason, STOPPED, SchemaId, SchemaType, decode_guarded};
-use crate::schema_registry::{RegisteredSchema, SchemaError};
+use crate::schema_registry::{HIDDEN, ReadSchema, RegisteredSchema, SchemaError};
 
 /// Most schemas that are kept. Beyond that, all are removed, and those in use are fetched again.
 const MAX_SCHEMAS: usize = 1000;
-/// How long an id without a usable schema is not looked up again.
+/// How long an id without a usable schema, or with a hidden one, is not looked up again.
 const MISSING_TTL: Duration = Duration::from_secs(10);
 /// Most ids without a schema within [`MISSING_TTL`]. Beyond that, only ids near known ones are
 /// looked up, and fewer of them. Other bytes that begin with a zero can contain any id.
@@ -64,6 +64,8 @@ enum KnownSchema {
 struct Found {
     cached: Weak<RegisteredSchema>,
     in_use: OnceLock<Option<Arc<RegisteredSchema>>>,
+    /// `None` if the reader may see the schema.
+    hidden_since: Option<Instant>,
 }
 
 impl Found {
@@ -71,6 +73,14 @@ impl Found {
         let upgrade = || self.cached.upgrade().inspect(|it| it.mark_used());
         self.in_use.get_or_init(upgrade).as_deref()
     }
+}
+
+/// For whom a key or value is decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    Reader,
+    /// A filter, which can use a hidden schema. Otherwise, that of a role would skip the record.
+    Filter,
 }
 
 /// The schema with which a key or value was decoded.
@@ -123,13 +133,22 @@ impl KnownSchemas {
     /// Returns whether the registry's response for this id is known, and still counts.
     pub(super) fn was_looked_up(&self, id: SchemaId) -> bool {
         self.by_id.get(&id).is_some_and(|known| match known {
-            KnownSchema::Found(found) => found.get().is_some(),
+            KnownSchema::Found(found) => {
+                let is_recent = |since: Instant| since.elapsed() < MISSING_TTL;
+                found.get().is_some() && found.hidden_since.is_none_or(is_recent)
+            }
             KnownSchema::Missing { since, .. } => since.elapsed() < MISSING_TTL,
         })
     }
 
+    /// Returns whether the schema was found, and the reader may see it.
     pub(super) fn has(&self, id: SchemaId) -> bool {
-        matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if it.get().is_some())
+        let is_usable = |found: &Found| found.hidden_since.is_none() && found.get().is_some();
+        matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if is_usable(it))
+    }
+
+    pub(super) fn is_hidden(&self, id: SchemaId) -> bool {
+        matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if it.hidden_since.is_some())
     }
 
     /// Lets the node's cache drop the schemas. Call it before waiting for anything, but not between
@@ -172,6 +191,7 @@ impl KnownSchemas {
         framed: Framed<'_>,
         format: Format,
         options: crate::MessageFormat,
+        audience: Audience,
     ) -> Result<RecordSchema<'_>, Reason> {
         let id = framed.id;
         let missing = |reason: &dyn Display| format!("has the schema id {id}, but {reason}");
@@ -179,6 +199,11 @@ impl KnownSchemas {
             format!("has the schema id {id}, which exists but cannot be used: {reason}")
         };
         let registered = match self.by_id.get(&id) {
+            Some(KnownSchema::Found(found))
+                if found.hidden_since.is_some() && audience == Audience::Reader =>
+            {
+                return Err(unusable(HIDDEN).into());
+            }
             Some(KnownSchema::Found(found)) => found
                 .get()
                 .ok_or_else(|| missing(&"it was not looked up"))?,
@@ -212,14 +237,15 @@ impl KnownSchemas {
     pub fn store(
         &mut self,
         id: SchemaId,
-        found: Result<Arc<RegisteredSchema>, SchemaError>,
+        found: Result<ReadSchema, SchemaError>,
     ) -> Result<(), String> {
         let schema = match found {
-            Ok(registered) => {
+            Ok(ReadSchema { schema, is_hidden }) => {
                 self.max_id = self.max_id.max(id.number().unwrap_or(0));
                 KnownSchema::Found(Found {
-                    cached: Arc::downgrade(&registered),
-                    in_use: OnceLock::from(Some(registered)),
+                    cached: Arc::downgrade(&schema),
+                    in_use: OnceLock::from(Some(schema)),
+                    hidden_since: is_hidden.then(Instant::now),
                 })
             }
             Err(SchemaError::Unavailable(reason)) => return Err(reason),

@@ -73,6 +73,20 @@ enum Call<'a> {
     PostIfSupported(&'a str, &'a Value),
 }
 
+/// A version that has some id.
+#[derive(Deserialize)]
+struct SubjectVersion {
+    subject: String,
+    version: u32,
+}
+
+impl SubjectVersion {
+    /// Returns the subject without the context, with which it begins if the URL of the registry has one.
+    fn subject(&self) -> &str {
+        &self.subject[context_of(&self.subject).map_or(0, str::len)..]
+    }
+}
+
 /// The body of an error response.
 #[derive(Default, Deserialize)]
 struct Fault {
@@ -159,12 +173,6 @@ impl SchemaRegistryClient {
         id: SchemaId,
         subject: &str,
     ) -> Result<Option<u32>, SchemaError> {
-        #[derive(Deserialize)]
-        struct Version {
-            subject: String,
-            version: u32,
-        }
-
         let SchemaId::Number(number) = id else {
             // Registries list the subjects only of a number.
             let document = self.get(&SchemaQuery::Id(id)).await?;
@@ -177,11 +185,34 @@ impl SchemaRegistryClient {
             return Ok(version.and_then(|document| document.version));
         };
         let path = format!("schemas/ids/{number}/versions");
-        let versions: Vec<Version> = self.send(Call::Get(&path)).await?;
-        // If the URL of the registry has a context, subjects begin with it.
-        let is_same = |known: &str| known[context_of(known).map_or(0, str::len)..] == *subject;
-        let of_subject = versions.iter().filter(|it| is_same(&it.subject));
+        let versions: Vec<SubjectVersion> = self.send(Call::Get(&path)).await?;
+        let of_subject = versions.iter().filter(|it| it.subject() == subject);
         Ok(of_subject.map(|it| it.version).max())
+    }
+
+    /// Returns the subjects that have this id, also after a soft delete. There are none if the registry
+    /// does not list them.
+    pub(super) async fn subjects_of(&self, id: SchemaId) -> Result<Vec<String>, SchemaError> {
+        let number = match id {
+            SchemaId::Number(number) => Some(number.into()),
+            SchemaId::Global(id) => if_found(self.content_id(id).await)?,
+            SchemaId::Guid(guid) => {
+                let path = format!("schemas/guids/{guid}/ids");
+                let ids: Option<Vec<Value>> =
+                    if_found(self.send(Call::GetIfSupported(&path)).await)?;
+                // Ids are unique only within a context, and "." is the default one.
+                let id = ids.iter().flatten().find(|id| id["context"] == ".");
+                id.and_then(|id| id["id"].as_u64())
+            }
+        };
+        let Some(number) = number else {
+            return Ok(Vec::new());
+        };
+        let path = format!("schemas/ids/{number}/versions?deleted=true");
+        let versions: Option<Vec<SubjectVersion>> =
+            if_found(self.send(Call::GetIfSupported(&path)).await)?;
+        let subjects = versions.iter().flatten().map(|it| it.subject().to_owned());
+        Ok(subjects.collect())
     }
 
     /// Returns the version of a subject that has this schema, if there is one.

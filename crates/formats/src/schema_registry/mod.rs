@@ -3,6 +3,7 @@
 //! ```text
 //!   producers, sessions ──▶ schemas.rs   finds and compiles schemas
 //!                              ├─ registration.rs checks and registers new ones
+//!                              ├─ visibility.rs   whether a reader may see a schema
 //!                              ├─ cache.rs        compiled schemas, within a number of bytes
 //!                              ├─ references.rs   the schemas that a schema references
 //!                              ├─ sharing.rs      one task for all callers
@@ -26,7 +27,8 @@ mod tests;
 pub use client::check_certificates;
 pub use config::{SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics};
 pub use documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
+pub(crate) use schemas::HIDDEN;
 pub use schemas::{
-    CachedSchemaRegistry, RegisteredSchema, Registration, RegistrationError, SchemaDraft,
-    SchemaError,
+    CachedSchemaRegistry, ReadSchema, RegisteredSchema, Registration, RegistrationError,
+    SchemaDraft, SchemaError, SchemaRights, SubjectRights,
 };

@@ -1,6 +1,7 @@
 //! Caches the schemas of the schema registry.
 
 mod registration;
+mod visibility;
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
@@ -29,8 +30,10 @@ use crate::schema::{
 };
 use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
 pub use registration::{Registration, RegistrationError, SchemaDraft};
+pub(crate) use visibility::HIDDEN;
+pub use visibility::{ReadSchema, SchemaRights, SubjectRights};
 
-/// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one,
+/// The small caches have five such parts of `cache_bytes`. `record_names` and `reported` share one,
 /// and `registered` and `versions` another.
 const SMALL_CACHE_DIVISOR: u64 = 64;
 /// What an entry of a small cache needs, besides its subject.
@@ -181,6 +184,8 @@ struct CachedSchemaRegistryInner {
     registered: Cache<u64, SchemaId>,
     /// The numbers of versions, by the hash of their id and subject.
     versions: Cache<u64, u32>,
+    /// The subjects that had each id when the schema registry was last asked.
+    subjects: Cache<SchemaId, Arc<[String]>>,
     /// The record names of the schemas that clients have sent, by their fingerprints.
     record_names: Cache<u64, Option<Arc<str>>>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
@@ -245,7 +250,7 @@ impl CachedSchemaRegistry {
     ) -> Result<Self, Error> {
         let metrics = SchemaRegistryMetrics::register(metrics)
             .map_err(|error| Error::Internal(error.to_string()))?;
-        let schema_bytes = config.cache_bytes - 4 * (config.cache_bytes / SMALL_CACHE_DIVISOR);
+        let schema_bytes = config.cache_bytes - 5 * (config.cache_bytes / SMALL_CACHE_DIVISOR);
         let half_part = config.cache_bytes / SMALL_CACHE_DIVISOR / 2;
         let loads = (config.text_bytes / SchemaRegistryConfig::LOAD_BYTES).max(1) as usize;
         let inner = CachedSchemaRegistryInner {
@@ -264,6 +269,12 @@ impl CachedSchemaRegistry {
             last_known: small_cache(config, String::len).build(),
             registered: small_cache(config, |_| 0).max_capacity(half_part).build(),
             versions: small_cache(config, |_| 0).max_capacity(half_part).build(),
+            subjects: small_cache(config, |_| 0)
+                .weigher(|_, subjects: &Arc<[String]>| {
+                    let names = subjects.iter().map(|it| size_of::<String>() + it.len());
+                    u32::try_from(SMALL_ENTRY_BYTES + names.sum::<usize>()).unwrap_or(u32::MAX)
+                })
+                .build(),
             record_names: small_cache(config, |_| MAX_NAME_BYTES)
                 .max_capacity(half_part)
                 .build(),

@@ -265,7 +265,7 @@ async fn readers_keep_no_schema_beyond_the_bytes_of_the_cache() {
     for id in 1..20 {
         let found = get(&greedy, id).await.unwrap();
         all.push(Arc::downgrade(&found));
-        known.store(found.id, Ok(found)).unwrap();
+        known.store(found.id, Ok(found.into())).unwrap();
         known.release();
     }
     // Four of these schemas fit.

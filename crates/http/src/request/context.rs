@@ -12,11 +12,12 @@ use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use serde_json::Value;
+use sluice_access::schema_rights;
 use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
 use sluice_api_types::fields::NoFields;
 use sluice_calls::{AttachedRecords, Call, RequestTimes, TimeLimit};
 use sluice_cluster::sessions::{self, RoutedRequest};
-use sluice_formats::CachedSchemaRegistry;
+use sluice_formats::{CachedSchemaRegistry, SchemaRights};
 use sluice_runtime::{BlockingError, Reservation, work};
 use sluice_types::{ConsumerId, ConsumerName, Limit, TopicName};
 use tokio::time::{Instant, timeout_at};
@@ -150,6 +151,11 @@ impl RequestContext {
     pub fn schemas(&self) -> Option<CachedSchemaRegistry> {
         let registry = self.state().kafka.schemas.as_ref()?;
         Some(registry.of(self.caller().sharing_principal()))
+    }
+
+    /// Returns the schemas with which the caller's records may be decoded.
+    pub fn schema_rights(&self) -> SchemaRights {
+        schema_rights(self.caller(), &self.state().kafka)
     }
 
     /// Checks that the caller has the rights that the request needs, and notes for the audit log

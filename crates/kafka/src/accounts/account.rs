@@ -8,9 +8,10 @@ use sluice_runtime::BlockingPool;
 use sluice_types::KafkaIdentity;
 use tokio::time::Instant;
 
-use super::group_acls::AllowedGroups;
+use super::acls::{Allowed, GroupAcl};
 use crate::client::{AccountLogin, CurrentCluster, KafkaCluster};
 use crate::producer::AccountProducers;
+use sluice_types::{GroupId, TopicName};
 
 /// The Kafka clients that all requests with the same [`KafkaIdentity`] share.
 pub struct KafkaAccount {
@@ -20,7 +21,8 @@ pub struct KafkaAccount {
     /// The threads for requests about topics. Kafka delays them if the account is over
     /// its quota.
     pub blocking: BlockingPool,
-    pub(super) allowed_groups: AllowedGroups,
+    pub(super) allowed_groups: Allowed<(GroupId, GroupAcl)>,
+    pub(super) readable_topics: Allowed<TopicName>,
     last_used: Mutex<Instant>,
 }
 
@@ -38,7 +40,8 @@ impl KafkaAccount {
             producers: AccountProducers::new(current_cluster.clone(), blocking.clone()),
             blocking,
             current_cluster,
-            allowed_groups: AllowedGroups::default(),
+            allowed_groups: Allowed::new(),
+            readable_topics: Allowed::new(),
             last_used: Mutex::new(Instant::now()),
         }
     }

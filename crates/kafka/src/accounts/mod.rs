@@ -12,7 +12,7 @@
 //! Sessions do not keep an account: each has its own Kafka consumer.
 
 mod account;
-mod group_acls;
+mod acls;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +30,7 @@ use crate::client::{
 };
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
-pub use group_acls::GroupAcl;
+pub use acls::GroupAcl;
 
 /// How long the clients of an account are kept without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_formats::{
     CachedSchemaRegistry, DetachedRecord, KnownSchemas, MessageFormat, PayloadWriter, SchemaId,
+    SchemaRights,
 };
 use sluice_runtime::work::{Allowance, Stop};
 use sluice_runtime::{Deadline, Headroom, HeldBytes, ResponseBudget, WaitingShare};
@@ -103,6 +104,7 @@ impl TopicTail {
         &self,
         identity: &KafkaIdentity,
         principal: Option<&PrincipalName>,
+        schema_rights: SchemaRights,
         deadline: Deadline,
     ) -> Result<(AdmittedRead, Waiting), Error> {
         self.0.kafka.accounts.breaker().check()?;
@@ -125,6 +127,7 @@ impl TopicTail {
             inner: Arc::clone(&self.0),
             account,
             registry: self.0.kafka.schemas.as_ref().map(|it| it.of(principal)),
+            schema_rights,
             runtime: Handle::current(),
             memory: self.response_budget().waiting_share(principal),
             deadline,
@@ -164,6 +167,7 @@ impl TopicTail {
             max_bytes,
             format,
             registry: read.registry.clone(),
+            schema_rights: read.schema_rights.clone(),
             memory: read.memory.clone(),
             deadline: read.deadline,
             budgets,
@@ -219,6 +223,7 @@ pub(super) struct AdmittedRead {
     inner: Arc<TopicTailInner>,
     pub(super) account: Arc<KafkaAccount>,
     registry: Option<CachedSchemaRegistry>,
+    schema_rights: SchemaRights,
     /// The runtime that fetches the schemas that a filter needs.
     runtime: Handle,
     /// For large records that a filter must decode.
@@ -298,7 +303,13 @@ impl Matcher<'_> {
                 Ok(matches) => return Ok(matches),
                 Err(missing) => missing,
             };
-            let fetching = fetch(&mut self.schemas, id, read.registry.as_ref(), read.deadline);
+            let fetching = fetch(
+                &mut self.schemas,
+                id,
+                read.registry.as_ref(),
+                &read.schema_rights,
+                read.deadline,
+            );
             read.runtime.block_on(fetching)?;
         }
     }
@@ -338,6 +349,7 @@ pub(super) struct ReservedResponse {
     pub(super) max_bytes: u64,
     format: MessageFormat,
     registry: Option<CachedSchemaRegistry>,
+    schema_rights: SchemaRights,
     memory: WaitingShare,
     deadline: Deadline,
     budgets: [ResponseBudget; 2],
@@ -357,7 +369,14 @@ impl ReservedResponse {
         for record in selected.records() {
             let missing = |schemas: &_| PayloadWriter { format, schemas }.missing_schema(&record);
             while let Some(id) = missing(&schemas) {
-                fetch(&mut schemas, id, self.registry.as_ref(), self.deadline).await?;
+                fetch(
+                    &mut schemas,
+                    id,
+                    self.registry.as_ref(),
+                    &self.schema_rights,
+                    self.deadline,
+                )
+                .await?;
             }
         }
         let encoding = self.memory.convert(Stop::Steps, move |allowance| {
@@ -382,9 +401,10 @@ async fn fetch(
     schemas: &mut KnownSchemas,
     id: SchemaId,
     registry: Option<&CachedSchemaRegistry>,
+    rights: &SchemaRights,
     deadline: Deadline,
 ) -> Result<(), Error> {
     let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
-    let stored = schemas.store(id, registry.by_id(id, deadline).await);
+    let stored = schemas.store(id, registry.for_reader(id, rights, deadline).await);
     stored.map_err(Error::SchemaRegistryUnavailable)
 }

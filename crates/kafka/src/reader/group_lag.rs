@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use sluice_formats::SchemaRights;
 use sluice_types::{GroupId, Offset, Offsets, PartitionMap, PrincipalName, TopicName};
 
 use super::admission::{AdmittedRead, ReusableReader, TopicTail};
@@ -66,7 +67,12 @@ impl TopicTail {
             return Ok(lag);
         }
         let (read, _waiting) = self
-            .admit(&admin.identity, principal, admin.deadline)
+            .admit(
+                &admin.identity,
+                principal,
+                SchemaRights::ALL,
+                admin.deadline,
+            )
             .await?;
         let has_record = self.run(move || find_record(&read, unread)).await?;
         Ok(if has_record { lag } else { 0 })

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::sync::Arc;
 
-use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter, write_record};
+use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter, SchemaRights, write_record};
 use sluice_runtime::Deadline;
 use sluice_types::{KafkaIdentity, PrincipalName, ReadFilter, RecordRef, TopicName};
 
@@ -34,6 +34,7 @@ pub struct PageRequest {
     pub filter: Arc<ReadFilter>,
     pub format: MessageFormat,
     pub headers: HeadersFormat,
+    pub schema_rights: SchemaRights,
 }
 
 pub struct PageRecords {
@@ -70,7 +71,8 @@ impl TopicTail {
         deadline: Deadline,
     ) -> Result<Option<PageRecords>, Error> {
         let headers = request.headers;
-        let (read, _waiting) = self.admit(identity, principal, deadline).await?;
+        let rights = request.schema_rights.clone();
+        let (read, _waiting) = self.admit(identity, principal, rights, deadline).await?;
         let response = self
             .reserve_response(&read, principal, request.format)
             .await?;

@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::num::NonZeroUsize;
 
-use sluice_formats::{MessageFormat, PayloadWriter};
+use sluice_formats::{MessageFormat, PayloadWriter, SchemaRights};
 use sluice_runtime::Deadline;
 use sluice_types::{KafkaIdentity, Partitions, PrincipalName, ReadFilter, RecordRef, TopicName};
 
@@ -21,6 +21,8 @@ const MIN_SPAN: usize = 8;
 /// A writer of the response with the newest records of a topic, in the shape of an API.
 pub trait TailWriter: Send + 'static {
     fn format(&self) -> MessageFormat;
+
+    fn schema_rights(&self) -> SchemaRights;
 
     /// Returns which records count; by default all.
     fn filter(&self) -> ReadFilter {
@@ -77,7 +79,9 @@ impl TopicTail {
         deadline: Deadline,
     ) -> Result<TailRecords, Error> {
         let format = writer.format();
-        let (read, _waiting) = self.admit(identity, principal, deadline).await?;
+        let (read, _waiting) = self
+            .admit(identity, principal, writer.schema_rights(), deadline)
+            .await?;
         let response = self.reserve_response(&read, principal, format).await?;
         let max_bytes = response.max_bytes;
         let reading = TailRead {

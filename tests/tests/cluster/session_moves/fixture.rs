@@ -408,6 +408,7 @@ pub(crate) fn poll_request(max: u32, wait: Duration, after: Option<&str>) -> Pol
         cursor: after.map(str::to_owned),
         shared: None,
         principal: None,
+        schema_rights: sluice_formats::SchemaRights::ALL,
         trace: Default::default(),
     }
 }

@@ -73,7 +73,7 @@ pub(crate) use responses::{
 };
 pub(crate) use send_queue::{WITHDRAWN, Withdrawable, withdraw};
 pub(crate) use topic_ids::{
-    brokers_known_to, leaders_known_to, pin_topic_id, topic_ids, unreadable_topics,
+    brokers_known_to, leaders_known_to, pin_topic_id, read_rights, topic_ids,
 };
 pub(crate) use topics::{add_partitions, create_topic, delete_topic};
 pub(crate) use writer_offsets::{alter_group_offsets, group_offsets, send_offsets};

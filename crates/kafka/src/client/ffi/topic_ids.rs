@@ -60,41 +60,30 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     })
 }
 
-/// *Blocking.* Returns those of these different topics that Kafka's ACLs let the client describe, but
-/// not read (KIP-430). A broker that reports no operations at all is taken to allow reading.
+/// *Blocking.* Returns those of these different topics that Kafka's ACLs let the client describe, and
+/// whether it may read each (KIP-430). A broker that reports no operations at all is taken to allow reading.
 ///
 /// # Errors
 /// No broker responded in time.
-pub(crate) fn unreadable_topics<C: rdkafka::ClientContext>(
+pub(crate) fn read_rights<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     topics: &[TopicName],
     wait: Duration,
-) -> Result<Vec<TopicName>, RDKafkaErrorCode> {
+) -> Result<Vec<(TopicName, bool)>, RDKafkaErrorCode> {
     use sys::rd_kafka_AclOperation_t::{RD_KAFKA_ACL_OPERATION_ALL, RD_KAFKA_ACL_OPERATION_READ};
     // SAFETY: a description has a name, and either null or as many operations as it says.
-    let if_unreadable = |topic| unsafe {
+    let read_right = |topic| unsafe {
         let mut count = 0;
         let operations = sys::rd_kafka_TopicDescription_authorized_operations(topic, &mut count);
         let operations = borrow_array(operations, count);
-        if operations.is_empty() {
-            return None;
-        }
-        let can_read = operations.contains(&RD_KAFKA_ACL_OPERATION_READ)
+        let can_read = operations.is_empty()
+            || operations.contains(&RD_KAFKA_ACL_OPERATION_READ)
             || operations.contains(&RD_KAFKA_ACL_OPERATION_ALL);
-        if can_read {
-            return None;
-        }
         let name = copy_text(sys::rd_kafka_TopicDescription_name(topic));
-        name.parse::<TopicName>().ok()
+        Some((name.parse::<TopicName>().ok()?, can_read))
     };
     let names: Result<Vec<_>, _> = topics.iter().map(|it| c_string(it.as_str())).collect();
-    let found = describe(
-        client,
-        &names?,
-        Describe::WithOperations,
-        wait,
-        if_unreadable,
-    )?;
+    let found = describe(client, &names?, Describe::WithOperations, wait, read_right)?;
     Ok(found.into_iter().flatten().collect())
 }
 

@@ -4,6 +4,7 @@
 mod capacity;
 mod failover;
 mod revocation;
+mod schemas;
 
 use futures::future::join_all;
 use reqwest::Method;

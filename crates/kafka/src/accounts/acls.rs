@@ -1,11 +1,14 @@
+//! Asks Kafka about a user's ACLs, and remembers for a while what they allow.
+//!
 //! Much of what Sluice does with a group never reaches Kafka: a session without topics, the name of a
 //! queue, an acknowledgement. For a user with a Kafka login, Kafka must be asked about the group first.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::Hash;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_types::GroupId;
+use sluice_types::{GroupId, TopicName};
 use tokio::time::Instant;
 
 use crate::Error;
@@ -21,8 +24,23 @@ pub enum GroupAcl {
 }
 
 /// What Kafka has allowed one account, and when. A refusal is not stored, so a new ACL counts at once.
-#[derive(Default)]
-pub(super) struct AllowedGroups(Mutex<HashMap<(GroupId, GroupAcl), Instant>>);
+pub(super) struct Allowed<T>(Mutex<HashMap<T, Instant>>);
+
+impl<T: Eq + Hash> Allowed<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    fn contains(&self, key: &T) -> bool {
+        self.0.lock().get(key).is_some_and(|at| at.elapsed() < TTL)
+    }
+
+    fn insert(&self, key: T, asked_at: Instant) {
+        let mut allowed = self.0.lock();
+        allowed.retain(|_, at| at.elapsed() < TTL);
+        allowed.insert(key, asked_at);
+    }
+}
 
 impl Admin<'_> {
     /// Checks that the user has an ACL on a group, which need not exist.
@@ -31,13 +49,8 @@ impl Admin<'_> {
     /// [`Error::AccessDenied`]. Others if Kafka cannot be asked in time.
     pub async fn require_group_acl(&self, group: &GroupId, acl: GroupAcl) -> Result<(), Error> {
         let account = self.kafka.accounts.get(&self.identity).await?;
-        let allowed = &account.allowed_groups.0;
         let key = (group.clone(), acl);
-        if allowed
-            .lock()
-            .get(&key)
-            .is_some_and(|at| at.elapsed() < TTL)
-        {
+        if account.allowed_groups.contains(&key) {
             return Ok(());
         }
         let asked_at = Instant::now();
@@ -49,9 +62,25 @@ impl Admin<'_> {
             let reason = format!("the user may not {verb} the group {group}");
             return Err(Error::AccessDenied(reason));
         }
-        let mut allowed = allowed.lock();
-        allowed.retain(|_, at| at.elapsed() < TTL);
-        allowed.insert(key, asked_at);
+        account.allowed_groups.insert(key, asked_at);
         Ok(())
+    }
+
+    /// Returns whether one of these topics exists, and the user may read it.
+    ///
+    /// # Errors
+    /// If Kafka cannot be asked in time.
+    pub async fn may_read_any(&self, topics: BTreeSet<TopicName>) -> Result<bool, Error> {
+        let account = self.kafka.accounts.get(&self.identity).await?;
+        if topics.iter().any(|it| account.readable_topics.contains(it)) {
+            return Ok(true);
+        }
+        let asked_at = Instant::now();
+        let shown = self.read_rights(Vec::from_iter(topics)).await?;
+        let Some((topic, _)) = shown.into_iter().find(|(_, can_read)| *can_read) else {
+            return Ok(false);
+        };
+        account.readable_topics.insert(topic, asked_at);
+        Ok(true)
     }
 }

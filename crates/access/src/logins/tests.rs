@@ -153,16 +153,23 @@ async fn wrong_passwords_are_limited_and_do_not_lock_the_user_out() {
 async fn a_new_password_gets_its_turn_beside_clients_that_keep_sending_wrong_ones() {
     let node = fixture(SECRET);
     let mut clients = JoinSet::new();
-    for client in 0..12 {
+    for client in 0..100 {
         let node = Arc::clone(&node);
         clients.spawn(async move {
             for guess in 0..u32::MAX {
-                assert!(!node.accepts(&format!("{client}-{guess}")).await);
+                let password = format!("{client}-{guess}");
+                node.send(Some("alice"), &password).await.unwrap_err();
             }
         });
     }
     sleep(Duration::from_secs(30)).await;
-    assert!(node.accepts("right").await);
+    // Nothing tells it from the others, so it has their chance: 20 of 100 are checked in time.
+    let mut refusals = 0;
+    while let Err(refusal) = node.send(Some("alice"), "right").await {
+        assert_eq!(refusal, NotIdentified::TooManyLogins);
+        refusals += 1;
+        assert!(refusals < 10, "the user is locked out");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -390,6 +390,7 @@ fn a_format_that_panics_ends_nothing() {
         source: None,
         schema: Ok(Box::new(Failing)),
         fingerprint: 0,
+        subjects: Default::default(),
         used_at: tokio::time::Instant::now().into(),
     });
     let mut schemas = KnownSchemas::default();

@@ -146,8 +146,8 @@ async fn no_api_decodes_a_record_with_a_schema_that_its_reader_may_not_see() {
     queue.delete().await.expect(204);
 
     // A client's filter cannot test a guess, but that of a role still selects the record.
-    for guess in ["secret", "wrong"] {
-        let query = format!("value_format=auto&value=/{guess}=7");
+    for guess in ["/secret=7", "/secret=8", "/wrong=7"] {
+        let query = format!("value_format=auto&value={guess}");
         let found = messages(&shop, &topic, &query).await;
         assert_eq!(all(&found, "offset"), json!([1]), "{guess}");
     }

@@ -27,16 +27,26 @@ impl PayloadWriter<'_> {
     /// # Errors
     /// A schema that must be fetched first.
     pub fn select(&self, record: &RecordRef<'_>, filter: &ReadFilter) -> Result<bool, SchemaId> {
-        let matches = || RecordFields::new(record, *self).matches(filter);
+        let matches = || self.matches(record, filter);
         if !filter.is_empty() && !work::temporary(matches)? {
             return Ok(false);
         }
         self.missing_schema(record).map_or(Ok(true), Err)
     }
 
+    fn matches(&self, record: &RecordRef<'_>, filter: &ReadFilter) -> Result<bool, SchemaId> {
+        let fields = |audience| RecordFields::new(record, *self, audience);
+        if let Some(required) = filter.required.get(record.topic)
+            && !fields(Audience::RoleFilter).is_allowed(required)?
+        {
+            return Ok(false);
+        }
+        Ok(fields(Audience::Reader).matches_all(&filter.requested)? != Match::No)
+    }
+
     /// Returns the JSON of a key with a schema, as filters decode it; `None` if that is not possible.
     pub(super) fn decode_key(&self, record: &RecordRef<'_>) -> Option<Vec<u8>> {
-        let mut fields = RecordFields::new(record, *self);
+        let mut fields = RecordFields::new(record, *self, Audience::Reader);
         let content = fields.key.content(record.key, record).ok()?;
         content.ok().map(<[u8]>::to_vec)
     }
@@ -78,6 +88,7 @@ struct RecordFields<'a> {
 
 struct Field<'a> {
     schemas: &'a KnownSchemas,
+    audience: Audience,
     part: Part,
     /// The format in which it is decoded if it has a schema id; `None` if that is not possible.
     format: Option<Format>,
@@ -124,17 +135,6 @@ impl<'a> Field<'a> {
         Ok(self.content.insert(content).as_deref().map_err(|it| *it))
     }
 
-    /// Treats the key or value as undecodable from now on, if the reader may not see its schema.
-    fn hide_if_needed(&mut self, bytes: Option<&[u8]>, record: &RecordRef<'_>) {
-        if let Some(bytes) = bytes
-            && let Ok(Some(framed)) = Framed::of(self.part, bytes, record.headers)
-            && self.schemas.is_hidden(framed.id)
-            && self.schemas.was_looked_up(framed.id)
-        {
-            self.content = Some(Err(Match::Unknown));
-        }
-    }
-
     fn decode(&self, framed: Framed<'_>, format: Format) -> Result<Content<Vec<u8>>, SchemaId> {
         // Also after many unknown ids: the filter of a role hides a record that is not decoded.
         if !self.schemas.was_looked_up(framed.id) {
@@ -144,16 +144,21 @@ impl<'a> Field<'a> {
         let options = MessageFormat::new(None, None).with(self.options);
         let written = self
             .schemas
-            .write(&mut json, framed, format, options, Audience::Filter);
+            .write(&mut json, framed, format, options, self.audience);
         Ok(written.map(|_| json).map_err(|_| Match::Unknown))
     }
 }
 
 impl<'a> RecordFields<'a> {
-    fn new(record: &RecordRef<'a>, PayloadWriter { format, schemas }: PayloadWriter<'a>) -> Self {
+    fn new(
+        record: &RecordRef<'a>,
+        PayloadWriter { format, schemas }: PayloadWriter<'a>,
+        audience: Audience,
+    ) -> Self {
         let by_default = schemas.has_registry().then_some(Format::Auto);
         let field = |part, format: Option<Format>, names| Field {
             schemas,
+            audience,
             part,
             format: format.filter(|it| needs_schema(*it)).or(by_default),
             options: ProtobufJson {
@@ -168,22 +173,6 @@ impl<'a> RecordFields<'a> {
             values: [ProtobufNames::Json, ProtobufNames::Original]
                 .map(|names| field(Part::VALUE, format.value, names)),
         }
-    }
-
-    fn matches(&mut self, filter: &ReadFilter) -> Result<bool, SchemaId> {
-        let is_allowed = match filter.required.get(self.record.topic) {
-            Some(required) => self.is_allowed(required)?,
-            None => true,
-        };
-        if !is_allowed || filter.requested.is_empty() {
-            return Ok(is_allowed);
-        }
-        // The client could otherwise test guesses at the fields of a hidden schema.
-        self.key.hide_if_needed(self.record.key, &self.record);
-        for value in &mut self.values {
-            value.hide_if_needed(self.record.value, &self.record);
-        }
-        Ok(self.matches_all(&filter.requested)? != Match::No)
     }
 
     fn is_allowed(&mut self, required: &BTreeSet<Filter>) -> Result<bool, SchemaId> {
@@ -499,8 +488,9 @@ mod tests {
             schemas: &schemas,
         };
         let record = crate::tests::record(Some(&value), &headers);
-        let results = [("/a", "1"), ("/a", "2"), ("/c", "0")]
-            .map(|it| RecordFields::new(&record, payloads).matches_all(&filter(&[it])));
+        let results = [("/a", "1"), ("/a", "2"), ("/c", "0")].map(|it| {
+            RecordFields::new(&record, payloads, Audience::Reader).matches_all(&filter(&[it]))
+        });
         assert!(results == [Match::Yes, Match::No, Match::Unknown].map(Ok));
     }
 

@@ -78,9 +78,10 @@ impl Found {
 /// For whom a key or value is decoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Audience {
+    /// Also for the reader's own filter, which could otherwise test guesses at a hidden schema.
     Reader,
-    /// A filter, which can use a hidden schema. Otherwise, that of a role would skip the record.
-    Filter,
+    /// The filter of a role can use a hidden schema, because it would otherwise skip the record.
+    RoleFilter,
 }
 
 /// The schema with which a key or value was decoded.
@@ -145,10 +146,6 @@ impl KnownSchemas {
     pub(super) fn has(&self, id: SchemaId) -> bool {
         let is_usable = |found: &Found| found.hidden_since.is_none() && found.get().is_some();
         matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if is_usable(it))
-    }
-
-    pub(super) fn is_hidden(&self, id: SchemaId) -> bool {
-        matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if it.hidden_since.is_some())
     }
 
     /// Lets the node's cache drop the schemas. Call it before waiting for anything, but not between

@@ -190,16 +190,14 @@ impl SchemaRegistryClient {
         Ok(of_subject.map(|it| it.version).max())
     }
 
-    /// Returns the subjects that have this id, also after a soft delete. There are none if the registry
-    /// does not list them.
+    /// Returns the subjects that have this id, also after a soft delete.
     pub(super) async fn subjects_of(&self, id: SchemaId) -> Result<Vec<String>, SchemaError> {
         let number = match id {
             SchemaId::Number(number) => Some(number.into()),
             SchemaId::Global(id) => if_found(self.content_id(id).await)?,
             SchemaId::Guid(guid) => {
                 let path = format!("schemas/guids/{guid}/ids");
-                let ids: Option<Vec<Value>> =
-                    if_found(self.send(Call::GetIfSupported(&path)).await)?;
+                let ids: Option<Vec<Value>> = if_found(self.send(Call::Get(&path)).await)?;
                 // Ids are unique only within a context, and "." is the default one.
                 let id = ids.iter().flatten().find(|id| id["context"] == ".");
                 id.and_then(|id| id["id"].as_u64())
@@ -209,8 +207,7 @@ impl SchemaRegistryClient {
             return Ok(Vec::new());
         };
         let path = format!("schemas/ids/{number}/versions?deleted=true");
-        let versions: Option<Vec<SubjectVersion>> =
-            if_found(self.send(Call::GetIfSupported(&path)).await)?;
+        let versions: Option<Vec<SubjectVersion>> = if_found(self.send(Call::Get(&path)).await)?;
         let subjects = versions.iter().flatten().map(|it| it.subject().to_owned());
         Ok(subjects.collect())
     }

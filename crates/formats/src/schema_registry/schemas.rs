@@ -33,7 +33,7 @@ pub use registration::{Registration, RegistrationError, SchemaDraft};
 pub(crate) use visibility::HIDDEN;
 pub use visibility::{ReadSchema, SchemaRights, SubjectRights};
 
-/// The small caches have five such parts of `cache_bytes`. `record_names` and `reported` share one,
+/// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one,
 /// and `registered` and `versions` another.
 const SMALL_CACHE_DIVISOR: u64 = 64;
 /// What an entry of a small cache needs, besides its subject.
@@ -67,6 +67,8 @@ pub struct RegisteredSchema {
     /// The hash of the text and the references, as the schema registry has returned them for the
     /// id.
     pub(crate) fingerprint: u64,
+    /// Its subjects when the schema registry was last asked for them.
+    pub(crate) subjects: Mutex<Arc<[String]>>,
     pub(crate) used_at: Mutex<Instant>,
 }
 
@@ -184,8 +186,6 @@ struct CachedSchemaRegistryInner {
     registered: Cache<u64, SchemaId>,
     /// The numbers of versions, by the hash of their id and subject.
     versions: Cache<u64, u32>,
-    /// The subjects that had each id when the schema registry was last asked.
-    subjects: Cache<SchemaId, Arc<[String]>>,
     /// The record names of the schemas that clients have sent, by their fingerprints.
     record_names: Cache<u64, Option<Arc<str>>>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
@@ -250,7 +250,7 @@ impl CachedSchemaRegistry {
     ) -> Result<Self, Error> {
         let metrics = SchemaRegistryMetrics::register(metrics)
             .map_err(|error| Error::Internal(error.to_string()))?;
-        let schema_bytes = config.cache_bytes - 5 * (config.cache_bytes / SMALL_CACHE_DIVISOR);
+        let schema_bytes = config.cache_bytes - 4 * (config.cache_bytes / SMALL_CACHE_DIVISOR);
         let half_part = config.cache_bytes / SMALL_CACHE_DIVISOR / 2;
         let loads = (config.text_bytes / SchemaRegistryConfig::LOAD_BYTES).max(1) as usize;
         let inner = CachedSchemaRegistryInner {
@@ -269,12 +269,6 @@ impl CachedSchemaRegistry {
             last_known: small_cache(config, String::len).build(),
             registered: small_cache(config, |_| 0).max_capacity(half_part).build(),
             versions: small_cache(config, |_| 0).max_capacity(half_part).build(),
-            subjects: small_cache(config, |_| 0)
-                .weigher(|_, subjects: &Arc<[String]>| {
-                    let names = subjects.iter().map(|it| size_of::<String>() + it.len());
-                    u32::try_from(SMALL_ENTRY_BYTES + names.sum::<usize>()).unwrap_or(u32::MAX)
-                })
-                .build(),
             record_names: small_cache(config, |_| MAX_NAME_BYTES)
                 .max_capacity(half_part)
                 .build(),
@@ -653,6 +647,7 @@ impl CachedSchemaRegistry {
                     .filter(|source| source.kept_bytes() > 0)
                     .map(Arc::new),
                 fingerprint,
+                subjects: Default::default(),
                 used_at: Mutex::new(Instant::now()),
             };
             inner.by_id.insert(schema, bytes, owner)

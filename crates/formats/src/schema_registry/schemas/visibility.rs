@@ -79,7 +79,9 @@ impl CachedSchemaRegistry {
             // The reason why a schema is unusable can quote it.
             if let Some(rights) = &rights.0
                 && matches!(found, Ok(_) | Err(SchemaError::Unusable(_)))
-                && !self.is_visible(id, &**rights, deadline).await?
+                && !self
+                    .is_visible(id, found.as_deref().ok(), &**rights, deadline)
+                    .await?
             {
                 let schema = found.map_err(|_| SchemaError::Unusable(HIDDEN.to_owned()))?;
                 let is_hidden = true;
@@ -92,6 +94,7 @@ impl CachedSchemaRegistry {
     async fn is_visible(
         &self,
         id: SchemaId,
+        cached: Option<&RegisteredSchema>,
         rights: &dyn SubjectRights,
         deadline: Deadline,
     ) -> Result<bool, SchemaError> {
@@ -99,19 +102,25 @@ impl CachedSchemaRegistry {
             let is_allowed = rights.allows_any(subjects, deadline).await;
             is_allowed.map_err(SchemaError::Unavailable)
         };
-        if let Some(subjects) = self.inner.subjects.get(&id).await
+        if let Some(subjects) = cached.map(|schema| schema.subjects.lock().clone())
             && allows_any(&subjects).await?
         {
             return Ok(true);
         }
         // A schema keeps its id when it is registered for another topic, so only a new list can hide it.
         let inner = Arc::clone(&self.inner);
-        let asking = async move {
-            let subjects: Arc<[String]> = inner.client.subjects_of(id).await?.into();
-            inner.subjects.insert(id, Arc::clone(&subjects)).await;
-            Ok(subjects)
+        let asking = async move { inner.client.subjects_of(id).await };
+        let subjects: Arc<[String]> = match self.run_until(asking, deadline).await {
+            Err(SchemaError::Unavailable(reason)) => {
+                let reason = format!("it does not list the subjects of the id {id}: {reason}");
+                return Err(SchemaError::Unavailable(reason));
+            }
+            listed => listed?.into(),
         };
-        allows_any(&self.run_until(asking, deadline).await?).await
+        if let Some(schema) = cached {
+            *schema.subjects.lock() = Arc::clone(&subjects);
+        }
+        allows_any(&subjects).await
     }
 }
 

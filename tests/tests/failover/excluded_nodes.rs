@@ -123,9 +123,7 @@ async fn the_others_do_the_work_of_a_node_without_kafka_until_it_is_back() {
     })
     .await;
     traffic.wait_for_new_records().await;
-    // A commit that waits on the cut node can reach its deadline just when its session moves.
     let allowed_errors = AllowedErrors::owner_lost()
-        .allow(503, "owner_unavailable")
         .allow(503, "kafka_unavailable")
         .allow(503, "rebalance_in_progress")
         .allow(504, "kafka_timeout")

@@ -153,6 +153,22 @@ async fn wrong_passwords_are_limited_and_do_not_lock_the_user_out() {
 async fn a_new_password_gets_its_turn_beside_clients_that_keep_sending_wrong_ones() {
     let node = fixture(SECRET);
     let mut clients = JoinSet::new();
+    for client in 0..12 {
+        let node = Arc::clone(&node);
+        clients.spawn(async move {
+            for guess in 0..u32::MAX {
+                assert!(!node.accepts(&format!("{client}-{guess}")).await);
+            }
+        });
+    }
+    sleep(Duration::from_secs(30)).await;
+    assert!(node.accepts("right").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_password_gets_in_with_retries_although_too_many_clients_send_wrong_ones() {
+    let node = fixture(SECRET);
+    let mut clients = JoinSet::new();
     for client in 0..100 {
         let node = Arc::clone(&node);
         clients.spawn(async move {

@@ -38,7 +38,7 @@ mod tests;
 use std::pin::pin;
 
 use sluice_cluster::Located;
-use sluice_cluster::sessions::{Owner, Ownership, ServedBy, SessionHost};
+use sluice_cluster::sessions::{Owner, Ownership, ServedBy, SessionHost, SessionLeft};
 use sluice_types::NodeName;
 use tokio::time::{Instant, timeout_at};
 
@@ -108,6 +108,9 @@ pub async fn route<C: OwnerCall>(
             }
             Err(problem) => match problem.relocation {
                 Some(Relocation::SessionLeft(how)) => {
+                    // A session can end while Kafka has its commit. A handover waits for the commit.
+                    call.routed.may_be_applied |=
+                        how == SessionLeft::Ended && effect == Effect::Write;
                     call.routed.session_left(how);
                     continue;
                 }

@@ -129,7 +129,7 @@ async fn a_request_that_a_lost_owner_may_have_applied_is_outcome_unknown() {
     }
 }
 
-/// A queue that closes while it runs the first attempt, and is not found again in time.
+/// A queue or session that closes while it runs the first attempt, and is not found again in time.
 #[derive(Default, Serialize, Deserialize)]
 struct Closing {
     has_closed: Cell<bool>,
@@ -148,7 +148,10 @@ impl Recipient for Closing {
 }
 
 #[derive(Serialize, Deserialize)]
-struct RepeatableCommand;
+enum RepeatableCommand {
+    ToQueue,
+    ToSession,
+}
 
 impl OwnerCall for RepeatableCommand {
     const NAME: &'static str = "command";
@@ -158,19 +161,24 @@ impl OwnerCall for RepeatableCommand {
     type Output = ();
 
     async fn run(&self, _: Here<'_, Closing>) -> Result<(), Problem> {
-        Err(sluice_queues::Error::Closed.into())
+        Err(match self {
+            Self::ToQueue => sluice_queues::Error::Closed.into(),
+            Self::ToSession => sluice_actors::SessionError::NotOnThisNode.into(),
+        })
     }
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_command_whose_queue_has_closed_under_it_is_not_reported_as_refused() {
-    let addressed = Addressed {
-        to: Closing::default(),
-        arguments: RepeatableCommand,
-    };
-    let mut call = Call::new(Caller::UNRESTRICTED, None);
-    let result = LocalNode::for_tests().send(&mut call, &addressed).await;
-    assert_eq!(result.unwrap_err().code, Code::OutcomeUnknown);
+async fn a_command_whose_queue_or_session_has_closed_under_it_is_not_reported_as_refused() {
+    for arguments in [RepeatableCommand::ToQueue, RepeatableCommand::ToSession] {
+        let addressed = Addressed {
+            to: Closing::default(),
+            arguments,
+        };
+        let mut call = Call::new(Caller::UNRESTRICTED, None);
+        let result = LocalNode::for_tests().send(&mut call, &addressed).await;
+        assert_eq!(result.unwrap_err().code, Code::OutcomeUnknown);
+    }
 }
 
 #[tokio::test(flavor = "local")]

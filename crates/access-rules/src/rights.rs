@@ -51,6 +51,14 @@ impl<'a> RequiredRights<'a> {
         }
     }
 
+    /// Returns what is needed to see the schemas of a subject.
+    pub fn viewing_schemas(subject: &'a str) -> Self {
+        Self {
+            view_schema: Some(subject),
+            ..Self::default()
+        }
+    }
+
     /// Returns the group or the queue that the request is about.
     pub fn group_or_queue(&self) -> Option<&GroupId> {
         let queue = self.view_queue.or(self.manage_queue);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use sluice_access_rules::{Caller, RequiredRights};
-use sluice_formats::{SchemaRights, SubjectRights};
+use sluice_formats::{SchemaRights, SubjectRights, topic_of_subject};
 use sluice_kafka::Kafka;
 use sluice_kafka::admin::Admin;
 use sluice_runtime::Deadline;
@@ -39,7 +39,9 @@ impl SubjectRights for CallerRights {
             if subjects.iter().any(|subject| can_view(caller, subject)) {
                 return Ok(true);
             }
-            let topics = subjects.iter().filter_map(|subject| topic_of(subject));
+            let topics = subjects
+                .iter()
+                .filter_map(|subject| topic_of_subject(subject));
             let topics: BTreeSet<TopicName> =
                 topics.filter(|it| caller.can_read_some(it)).collect();
             if !caller.has_kafka_login() {
@@ -57,14 +59,5 @@ impl SubjectRights for CallerRights {
 }
 
 fn can_view(caller: &Caller, subject: &str) -> bool {
-    caller.has_rights(&RequiredRights {
-        view_schema: Some(subject),
-        ..RequiredRights::default()
-    })
-}
-
-/// Returns the topic of `TOPIC-key`, `TOPIC-value` or `TOPIC-com.example.Record`.
-fn topic_of(subject: &str) -> Option<TopicName> {
-    let (topic, _) = subject.rsplit_once('-')?;
-    topic.parse().ok()
+    caller.has_rights(&RequiredRights::viewing_schemas(subject))
 }

@@ -9,7 +9,6 @@ use sluice_formats::{
 
 use crate::prelude::*;
 use crate::produce::new_schema::{self, registration_problem};
-use crate::produce::schema_choice::subject_right;
 
 pub(crate) static API: ApiDefinition =
     ApiDefinition::new(&[PortKind::Client], "schemas", &[&LOOK_UP, &REGISTER]);
@@ -155,7 +154,9 @@ async fn register(request: &RequestContext, input: Register) -> Result<Reply, Pr
     let new = &input.new;
     // The errors and the records of a schema reveal the fields of its references.
     for reference in &new.schema.references {
-        request.caller().check(&subject_right(&reference.subject))?;
+        request
+            .caller()
+            .check(&RequiredRights::viewing_schemas(&reference.subject))?;
     }
     let registry = request.schemas();
     let registry = registry.ok_or_else(schema_registry_not_configured)?;

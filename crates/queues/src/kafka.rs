@@ -1,19 +1,21 @@
 //! Connects queues to Kafka.
 //!
 //! ```text
-//!   topics.rs      checks that Kafka can have a queue, and creates and deletes its topics
-//!   durability.rs  the replicas and the retention that these take from the queue's topics
-//!   log_topic.rs   the partitions and settings of a delivery log
-//!   identity.rs    whose log it is
-//!   lost_logs.rs   finds the logs of queues that the registry does not have
-//!   group_use.rs   whether a new queue may use its group, and what a deleted one leaves there
-//!   group_mark.rs  whose offsets that group has
+//!   topics.rs        checks that Kafka can have a queue, and creates and deletes its topics
+//!   durability.rs    the replicas and the retention that these take from the queue's topics
+//!   log_topic.rs     the partitions and settings of a delivery log
+//!   identity.rs      whose log it is
+//!   lost_logs.rs     finds the logs of queues that the registry does not have
+//!   group_use.rs     whether a new queue may use its group, and what a deleted one leaves there
+//!   group_mark.rs    whose offsets that group has
+//!   key_decoders.rs  the schemas with which a replay decodes keys
 //! ```
 
 mod durability;
 mod group_mark;
 mod group_use;
 mod identity;
+mod key_decoders;
 mod log_topic;
 mod lost_logs;
 mod topics;
@@ -23,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sluice_formats::RecordEncoder;
 use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{
@@ -37,12 +38,14 @@ use sluice_types::{
 };
 use tokio::sync::OnceCell;
 
+use crate::CallerSchemas;
 use crate::readers::Readers;
 use crate::search::FETCH_BYTES;
 use crate::state::label;
 use crate::storage::{GroupCommit, PartitionMetadata, Storage, TopicShape};
 use group_mark::GroupMark;
 pub use identity::{ClusterIdentity, StoredQueue};
+use key_decoders::KeyDecoders;
 pub use log_topic::{LOG_SETTINGS, log_topic};
 pub use lost_logs::{FoundLogs, FoundQueue};
 pub use topics::{PutMode, QueueChange};
@@ -58,16 +61,18 @@ pub struct QueueClients {
     log: RecordWriter,
     /// For dead letters and copies, which can be large and can be refused.
     records: RecordWriter,
+    has_access_control: bool,
 }
 
 impl QueueClients {
-    pub fn new(kafka: &Arc<Kafka>, config: &ProducerConfig) -> Arc<Self> {
+    pub fn new(kafka: &Arc<Kafka>, config: &ProducerConfig, has_access_control: bool) -> Arc<Self> {
         let writer =
             |compression| RecordWriter::new(Arc::clone(kafka), config.clone(), compression);
         Arc::new(Self {
             kafka: Arc::clone(kafka),
             log: writer(Compression::None),
             records: writer(Compression::Zstd),
+            has_access_control,
         })
     }
 
@@ -88,7 +93,7 @@ pub struct KafkaStorage {
     registry_id: String,
     kafka_id: OnceCell<String>,
     readers: Readers,
-    key_decoder: RecordEncoder,
+    key_decoders: KeyDecoders,
 }
 
 impl KafkaStorage {
@@ -100,7 +105,7 @@ impl KafkaStorage {
             topic: log_topic(queue),
             registry_id,
             kafka_id: OnceCell::new(),
-            key_decoder: RecordEncoder::new(clients.kafka.schemas.clone()),
+            key_decoders: KeyDecoders::new(clients),
             readers: Readers::new(&clients.kafka),
         }
     }
@@ -218,10 +223,14 @@ impl Storage for KafkaStorage {
         Ok(offsets)
     }
 
-    async fn decode_key(&self, record: &Record) -> Result<Option<Vec<u8>>, KafkaError> {
-        let decoding = self
-            .key_decoder
-            .decode_key(record.borrowed(), Deadline::after(TIMEOUT));
+    async fn decode_key(
+        &self,
+        record: &Record,
+        schemas: &CallerSchemas,
+    ) -> Result<Option<Vec<u8>>, KafkaError> {
+        let of_topic = || self.key_decoders.for_topic(&record.topic);
+        let decoder = schemas.0.clone().unwrap_or_else(of_topic);
+        let decoding = decoder.decode_key(record.borrowed(), Deadline::after(TIMEOUT));
         Ok(decoding.await?)
     }
 

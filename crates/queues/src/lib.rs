@@ -82,7 +82,7 @@ pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
 pub use received::Received;
 pub use replay::{ReplayPreview, ReplaySelection, ReplayStatus, ReplayedPartition};
 pub use search::SearchCursor;
-pub use selector::{JobPosition, OffsetRange, SelectedKey, Selector};
+pub use selector::{CallerSchemas, JobPosition, OffsetRange, SelectedKey, Selector};
 pub use shared::forbid_locks_on_this_thread;
 pub use sluice_api_types::queues::{
     ActionResult, AwaitedMessage, BlockedKey, Cancelled, LimitKind, MessageState,

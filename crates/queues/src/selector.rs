@@ -1,9 +1,10 @@
 //! Defines the selector, with which look-ups, cancels, replays, redrives and discards choose messages.
 
+use std::fmt;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use sluice_formats::{filtered_key, has_key_schema};
+use sluice_formats::{RecordEncoder, filtered_key, has_key_schema};
 use sluice_kafka::Record;
 use sluice_types::{Offset, QueueSpec, Timestamp, TopicPartition};
 
@@ -59,6 +60,26 @@ impl SelectedKey {
     }
 }
 
+/// The decoder with the schemas that the caller of a search may see. The queue's owner sets it.
+///
+/// It is no condition, so all values are equal. A replay outlives its request, and has none.
+#[derive(Clone, Default)]
+pub struct CallerSchemas(pub Option<RecordEncoder>);
+
+impl PartialEq for CallerSchemas {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for CallerSchemas {}
+
+impl fmt::Debug for CallerSchemas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallerSchemas").finish_non_exhaustive()
+    }
+}
+
 /// The conditions that a message must all meet. The default selects every message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selector {
@@ -79,6 +100,8 @@ pub struct Selector {
     pub state: Option<MessageState>,
     /// The time before which a dead letter was written.
     pub dead_before: Option<Timestamp>,
+    #[serde(skip)]
+    pub schemas: CallerSchemas,
 }
 
 impl Selector {
@@ -175,7 +198,8 @@ impl Inner {
             return Ok(Match::Yes);
         }
         if matches!(selected, SelectedKey::Text(_)) && has_key_schema(key, &record.headers) {
-            let decoded = self.parts.storage.decode_key(record).await?;
+            let storage = &self.parts.storage;
+            let decoded = storage.decode_key(record, &selector.schemas).await?;
             return Ok(decoded.map_or(Match::Unknown, |json| selected.equals(&json).into()));
         }
         Ok(Match::No)

@@ -20,6 +20,7 @@ use sluice_types::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::CallerSchemas;
 use crate::storage::{GroupCommit, PartitionMetadata, TopicShape};
 use crate::{ClusterIdentity, OwnerStorage, SharedClock, Storage, StoredQueue};
 
@@ -548,7 +549,11 @@ impl Storage for Connection {
         Ok(partitions.iter().map(offset_in).collect())
     }
 
-    async fn decode_key(&self, record: &Record) -> Result<Option<Vec<u8>>, Error> {
+    async fn decode_key(
+        &self,
+        record: &Record,
+        _: &CallerSchemas,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let key = record.key.as_deref().unwrap_or_default();
         Ok(key
             .strip_prefix(SCHEMA_PREFIX.as_bytes())

@@ -12,6 +12,7 @@ use sluice_types::{
     TopicId, TopicName, TopicPartition,
 };
 
+use crate::CallerSchemas;
 use crate::{ClusterIdentity, StoredQueue};
 
 /// A wall clock on which all nodes agree, as an interval that contains its time.
@@ -77,7 +78,11 @@ pub trait Storage: Send + Sync + 'static {
     async fn offsets_at(&self, partitions: Partitions, time: Timestamp) -> Result<Offsets, Error>;
 
     /// See [`RecordEncoder::decode_key`](sluice_formats::RecordEncoder::decode_key).
-    async fn decode_key(&self, record: &Record) -> Result<Option<Vec<u8>>, Error>;
+    async fn decode_key(
+        &self,
+        record: &Record,
+        schemas: &CallerSchemas,
+    ) -> Result<Option<Vec<u8>>, Error>;
 
     /// See [`RecordWriter::write`](sluice_kafka::RecordWriter::write).
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, Error>>;

@@ -25,10 +25,11 @@ const RULES: &str = r#"
     [role.auditor]
     read = ["shop*"]
     view_schemas = ["billing*"]
+    manage_queues = ["shop*"]
+    write = ["shop*"]
     [[role.tenant.read_where]]
     topics = ["shop*"]
     value."/secret" = "7""#;
-
 /// Registers a new schema whose only field is an integer of this name.
 pub(crate) async fn register_field(subject: &str, field: &str) -> u32 {
     let registry = TestSchemaRegistry::shared().await;
@@ -43,7 +44,11 @@ fn schema(name: &str, field: &str) -> Value {
 
 /// Returns a record with this schema, whose field is 7.
 pub(crate) fn seven(id: u32) -> TestRecord {
-    TestRecord::value([&[0], &id.to_be_bytes()[..], &[14]].concat())
+    TestRecord::value(framed_seven(id))
+}
+
+fn framed_seven(id: u32) -> Vec<u8> {
+    [&[0], &id.to_be_bytes()[..], &[14]].concat()
 }
 
 async fn get(client: &ApiClient, path: &str) -> Value {
@@ -172,4 +177,77 @@ async fn no_api_decodes_a_record_with_a_schema_that_its_reader_may_not_see() {
     );
     let read = messages(&shop, &topic, "value_format=auto").await;
     assert_eq!(read[1]["value"], json!({"secret": 7}));
+}
+
+#[tokio::test]
+async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
+    let access = AccessFile::create(&["shop", "auditor"], RULES).unwrap();
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .env(URL_VARIABLE, registry.url())
+        .env("SLUICE_CLUSTER__ID", unique("hidden"));
+    let node = node.start().await;
+    let topic = create_topic("shop").await;
+    let own = register_field(&format!("{topic}-key"), "id").await;
+    let foreign = register_field(&format!("{}-key", unique("billing")), "id").await;
+    let job = |id| TestRecord::value("job").key(framed_seven(id));
+    kafka
+        .produce(&topic, [own, foreign].map(job))
+        .await
+        .unwrap();
+    let name = unique("shop");
+    let [shop, auditor] = ["shop", "auditor"]
+        .map(|it| TestQueue::named(&access.client(it, &node.client()), &name, &[&topic]));
+    let options = json!({"start": "earliest", "max_deliveries": 1});
+    shop.configure(options).await.expect(200);
+
+    let key = r#"{"id":7}"#;
+    let query = "key=%7B%22id%22%3A7%7D";
+    let listed = async |queue: &TestQueue, path: &str, member: &str| {
+        let page = queue.get(&format!("{path}?{query}")).await.expect(200);
+        page[member].as_array().unwrap().len()
+    };
+    let counted = async |queue: &TestQueue, action: &str, member: &str| {
+        let body = json!({"key": key, "dry_run": true});
+        queue.post(action, body).await.expect(200)[member].clone()
+    };
+    eventually(DEADLINE, "the queue knows both jobs", async || {
+        counted(&auditor, "cancel", "cancelled").await == 2
+    })
+    .await;
+    assert_eq!(counted(&shop, "cancel", "cancelled").await, 1);
+    assert_eq!(listed(&auditor, "messages", "messages").await, 2);
+    assert_eq!(listed(&shop, "messages", "messages").await, 1);
+
+    let received = shop.receive_count(2, json!({})).await;
+    shop.finish("reject", &received, json!({})).await;
+    eventually(DEADLINE, "both jobs are dead letters", async || {
+        listed(&auditor, "dead-letters", "dead_letters").await == 2
+    })
+    .await;
+    assert_eq!(listed(&shop, "dead-letters", "dead_letters").await, 1);
+    for (queue, expected) in [(&auditor, 2), (&shop, 1)] {
+        let reasons = queue.get(&format!("dead-letters/reasons?{query}")).await;
+        assert_eq!(reasons.expect(200)["reasons"][0]["count"], expected);
+        assert_eq!(counted(queue, "redrive", "redriven").await, expected);
+    }
+
+    // A replay outlives its request, so it has only the schemas of the topic.
+    let all = json!({"all": true});
+    shop.post("redrive", all).await.expect(200);
+    shop.ack(&shop.receive_count(2, json!({})).await).await;
+    assert_eq!(counted(&shop, "replay", "matching").await, 1);
+    shop.post("replay", json!({"key": key})).await.expect(200);
+    let replayed = shop.receive_count(1, json!({})).await;
+    assert_eq!(Vec::from_iter(replayed.iter().map(|it| it.offset)), [0]);
+    shop.ack(&replayed).await;
+    eventually(DEADLINE, "the replay has ended", async || {
+        let replays = shop.get("replays").await.expect(200);
+        replays["replays"][0]["remaining_offsets"] == 0
+    })
+    .await;
+    shop.delete().await.expect(204);
 }

@@ -17,7 +17,7 @@ use sluice_kafka::{Error, ProduceRequest, RefusedRecords};
 use sluice_types::Limit;
 
 use super::records::none_written;
-use super::schema_choice::{is_own_subject, subject_right};
+use super::schema_choice::is_own_subject;
 use crate::prelude::*;
 
 /// The members of the body, for the keys and for the values.
@@ -100,7 +100,9 @@ impl NewSchemas {
         let schemas = self.0.iter().flatten();
         for reference in schemas.flat_map(|new| &new.schema.references) {
             if !is_own_subject(&records.topic, &reference.subject) {
-                request.caller().check(&subject_right(&reference.subject))?;
+                request
+                    .caller()
+                    .check(&RequiredRights::viewing_schemas(&reference.subject))?;
             }
         }
         if self.0.iter().all(Option::is_none) {

@@ -41,13 +41,6 @@ pub(crate) fn is_own_subject(topic: &TopicName, subject: &str) -> bool {
     )
 }
 
-pub(crate) fn subject_right(subject: &str) -> RequiredRights<'_> {
-    RequiredRights {
-        view_schema: Some(subject),
-        ..RequiredRights::default()
-    }
-}
-
 /// Checks that the caller may use the schemas that a request names.
 ///
 /// # Errors
@@ -68,14 +61,16 @@ pub(crate) async fn check_chosen_schemas(
     ] {
         match &choice.schema {
             Some(SchemaRef::Latest(subject)) if !is_own_subject(topic, subject) => {
-                caller.check(&subject_right(subject))?;
+                caller.check(&RequiredRights::viewing_schemas(subject))?;
             }
             // An id can belong to any subject.
-            Some(SchemaRef::Id(id)) if !caller.has_rights(&subject_right("*")) => {
+            Some(SchemaRef::Id(id))
+                if !caller.has_rights(&RequiredRights::viewing_schemas("*")) =>
+            {
                 let registry = registry.of(caller.sharing_principal());
                 let own = format!("{topic}-{part}");
                 if !is_in_subject(&registry, *id, &own, deadline).await? {
-                    caller.check(&subject_right("*"))?;
+                    caller.check(&RequiredRights::viewing_schemas("*"))?;
                 }
             }
             _ => {}

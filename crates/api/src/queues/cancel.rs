@@ -7,7 +7,8 @@ use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
 
 use super::command::{ToQueue, bulk_effect, run_authorized};
 use super::selector::{
-    check_scope, check_selector, cursor, for_audit, for_event, preview_bound, take_selector,
+    caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, preview_bound,
+    take_selector,
 };
 use super::{MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
@@ -161,7 +162,8 @@ impl OwnerCall for CancelSelected {
     }
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
-        let Self(request) = self.clone();
+        let Self(mut request) = self.clone();
+        request.selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
         run_authorized(

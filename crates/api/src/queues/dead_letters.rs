@@ -10,8 +10,8 @@ use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenD
 
 use super::command::{ToQueue, bulk_effect, run_authorized};
 use super::selector::{
-    check_scope, check_selector, cursor, for_audit, for_event, key_base64, page_request,
-    take_selector,
+    caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, key_base64,
+    page_request, take_selector,
 };
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
@@ -254,7 +254,8 @@ impl OwnerCall for ListDeadLetters {
     type Output = ResultPage<sluice_queues::DeadLetter>;
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
-        let Self { selector, page } = self.clone();
+        let Self { mut selector, page } = self.clone();
+        selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
         run_authorized(&here, async move {
@@ -279,7 +280,8 @@ impl OwnerCall for CountDeadLetters {
     type Output = ReasonCounts;
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
-        let Self { selector, page } = self.clone();
+        let Self { mut selector, page } = self.clone();
+        selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
         run_authorized(&here, async move {
@@ -308,7 +310,11 @@ impl OwnerCall for TakeDeadLetters {
     }
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
-        let Self { request, action } = self.clone();
+        let Self {
+            mut request,
+            action,
+        } = self.clone();
+        request.selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
         run_authorized(&here, async move {

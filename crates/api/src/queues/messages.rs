@@ -6,12 +6,14 @@ use sluice_api_types::queues::{
     ActionResult, FoundMessage, MessagePage, MessagePosition, MessagesQuery, RecordPosition,
     RejectAtRequest,
 };
-use sluice_formats::{HeadersFormat, MessageFormat};
+use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder};
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use tokio::time::timeout_at;
 
 use super::command::{ToQueue, run_authorized};
-use super::selector::{check_selector, job_position, key_base64, page_request, take_selector};
+use super::selector::{
+    caller_schemas, check_selector, job_position, key_base64, page_request, take_selector,
+};
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue};
 use crate::prelude::*;
 use sluice_queues::{JobPosition, PageRequest, ResultPage};
@@ -112,6 +114,7 @@ impl Input for Lookup {
 /// Converts a record to JSON, with its schemas if the node has a schema registry.
 async fn record_as_json(
     request: &RequestContext,
+    encoder: &RecordEncoder,
     record: &ShownRecord,
     input: RecordFormat,
 ) -> Result<Box<RawValue>, Problem> {
@@ -131,7 +134,6 @@ async fn record_as_json(
         .waiting_share(request.caller().sharing_principal());
     let deadline = request.times().work_deadline;
     let mut json = b"{".to_vec();
-    let encoder = state.record_encoder.for_reader(request.schema_rights());
     let writing = encoder.write_members(
         &mut json,
         record.borrowed(),
@@ -149,10 +151,12 @@ async fn record_as_json(
 
 async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem> {
     let page = input.queue.at_owner(request, input.command).await?;
+    let rights = request.schema_rights();
+    let encoder = request.state().record_encoder.for_reader(rights);
     let mut messages = Vec::new();
     for message in page.items {
         let record = match &message.record {
-            Some(record) => Some(record_as_json(request, record, input.format).await?),
+            Some(record) => Some(record_as_json(request, &encoder, record, input.format).await?),
             None => None,
         };
         messages.push(found_message(message, record));
@@ -284,7 +288,8 @@ impl OwnerCall for FindMessages {
     type Output = ResultPage<InspectedMessage>;
 
     async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
-        let Self { selector, page } = self.clone();
+        let Self { mut selector, page } = self.clone();
+        selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
         run_authorized(&here, async move {

@@ -2,13 +2,16 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use sluice_access::schema_rights;
 use sluice_api_types::queues::{
     After, BinaryKey, Bound, Key, RecordPosition, RecordTime, integer, parse_time,
 };
 use sluice_queues::{
-    JobPosition, PageRequest, Position, PreviewBound, SearchCursor, SelectedKey, Selector, ShownKey,
+    CallerSchemas, JobPosition, PageRequest, Position, PreviewBound, SearchCursor, SelectedKey,
+    Selector, ShownKey,
 };
 
+use super::command::ToQueue;
 use crate::prelude::*;
 
 const POSITION_FIELDS: [&str; 3] = ["topic", "partition", "offset"];
@@ -54,10 +57,17 @@ macro_rules! take_selector {
             kind: $request.kind.map(|kind| kind.0),
             state: None,
             dead_before: None,
+            schemas: sluice_queues::CallerSchemas::default(),
         }
     }};
 }
 pub(super) use take_selector;
+
+/// Returns the schemas with which the owner of a queue decodes keys for this caller.
+pub(super) fn caller_schemas(here: &Here<'_, ToQueue>) -> CallerSchemas {
+    let rights = schema_rights(here.call.caller(), &here.node.kafka);
+    CallerSchemas(Some(here.node.record_encoder.for_reader(rights)))
+}
 
 /// Returns the place at which a request continues. [`check_selector`] has refused one that is not valid.
 pub(super) fn cursor(after: Option<After>) -> Option<SearchCursor> {

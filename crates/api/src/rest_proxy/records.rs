@@ -28,7 +28,7 @@ use super::writing::{
     unusable_schema,
 };
 use crate::prelude::*;
-use crate::produce::schema_choice::{is_own_subject, subject_right};
+use crate::produce::schema_choice::is_own_subject;
 
 /// How long a stream may be silent between two records.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
@@ -591,8 +591,13 @@ impl Batch<'_> {
         if !registers && !is_own_subject(self.topic, &subject) {
             let caller = request.caller();
             // The error must not reveal the name of the schema with this id.
-            let is_secret = has_record_name && !caller.has_rights(&subject_right(&subject));
-            caller.check(&subject_right(if is_secret { "*" } else { &subject }))?;
+            let is_secret =
+                has_record_name && !caller.has_rights(&RequiredRights::viewing_schemas(&subject));
+            caller.check(&RequiredRights::viewing_schemas(if is_secret {
+                "*"
+            } else {
+                &subject
+            }))?;
         }
         let schema = match (id, part.schema, part.schema_version) {
             (Some(id), _, _) => {

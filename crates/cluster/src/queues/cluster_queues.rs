@@ -98,12 +98,13 @@ impl ClusterQueues {
         let owned = Arc::new(Owned::new(Memory::new(config.limits.queue_bytes / 8 * 3)));
         let scraped = Arc::clone(&owned);
         register_scraped(metrics, move |gauges: &QueueGauges| gauges.set(&scraped))?;
+        let has_access_control = config.access.kafka_logins || config.access.file.is_some();
         Ok(Self(Arc::new(Inner {
             registry,
             identity,
             cluster_name: config.cluster.id.clone(),
             kafka: Arc::clone(kafka),
-            clients: QueueClients::new(kafka, &config.producer_config()),
+            clients: QueueClients::new(kafka, &config.producer_config(), has_access_control),
             owned,
             metrics: Metrics::register(metrics)?,
             lag_interval: config.metrics.lag_interval,

@@ -128,7 +128,8 @@ impl RecordEncoder {
     }
 
     /// Returns the JSON of a key with a schema, as filters compare it. Returns `None` if there is no
-    /// schema registry, or the key does not fit its schema, or is too large to be decoded inline.
+    /// schema registry, or the schema is hidden, or the key does not fit it or is too large to be decoded
+    /// inline.
     ///
     /// # Errors
     /// [`Error::SchemaRegistryUnavailable`].

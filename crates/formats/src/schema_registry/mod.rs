@@ -30,5 +30,5 @@ pub use documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReferen
 pub(crate) use schemas::HIDDEN;
 pub use schemas::{
     CachedSchemaRegistry, ReadSchema, RegisteredSchema, Registration, RegistrationError,
-    SchemaDraft, SchemaError, SchemaRights, SubjectRights,
+    SchemaDraft, SchemaError, SchemaRights, SubjectRights, topic_of_subject,
 };

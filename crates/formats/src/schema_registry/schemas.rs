@@ -31,7 +31,7 @@ use crate::schema::{
 use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
 pub use registration::{Registration, RegistrationError, SchemaDraft};
 pub(crate) use visibility::HIDDEN;
-pub use visibility::{ReadSchema, SchemaRights, SubjectRights};
+pub use visibility::{ReadSchema, SchemaRights, SubjectRights, topic_of_subject};
 
 /// The small caches have four such parts of `cache_bytes`. `record_names` and `reported` share one,
 /// and `registered` and `versions` another.

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_runtime::BlockingPool;
-use sluice_types::KafkaIdentity;
+use sluice_types::{GroupId, KafkaIdentity, TopicName};
 use tokio::time::Instant;
 
 use super::acls::{Allowed, GroupAcl};
 use crate::client::{AccountLogin, CurrentCluster, KafkaCluster};
 use crate::producer::AccountProducers;
-use sluice_types::{GroupId, TopicName};
 
 /// The Kafka clients that all requests with the same [`KafkaIdentity`] share.
 pub struct KafkaAccount {

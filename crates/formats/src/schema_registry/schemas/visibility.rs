@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use sluice_runtime::Deadline;
+use sluice_types::TopicName;
 
 use super::{CachedSchemaRegistry, RegisteredSchema, SchemaError};
 use crate::schema::SchemaId;
@@ -29,6 +30,27 @@ pub trait SubjectRights: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, String>>;
 }
 
+/// Returns the topic of `TOPIC-key`, `TOPIC-value` or `TOPIC-com.example.Record`.
+pub fn topic_of_subject(subject: &str) -> Option<TopicName> {
+    let (topic, _) = subject.rsplit_once('-')?;
+    topic.parse().ok()
+}
+
+/// The rights that every reader of a topic has.
+struct TopicRights(TopicName);
+
+impl SubjectRights for TopicRights {
+    fn allows_any<'a>(
+        &'a self,
+        subjects: &'a [String],
+        _: Deadline,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        let mut topics = subjects.iter().filter_map(|it| topic_of_subject(it));
+        let is_allowed = topics.any(|topic| topic == self.0);
+        Box::pin(async move { Ok(is_allowed) })
+    }
+}
+
 /// The schemas that a reader may see. It is cheap to clone.
 #[derive(Clone)]
 pub struct SchemaRights(Option<Arc<dyn SubjectRights>>);
@@ -38,6 +60,11 @@ impl SchemaRights {
 
     pub fn limited(rights: impl SubjectRights + 'static) -> Self {
         Self(Some(Arc::new(rights)))
+    }
+
+    /// Returns the schemas that every reader of this topic may see.
+    pub fn of_topic(topic: TopicName) -> Self {
+        Self::limited(TopicRights(topic))
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -135,18 +162,6 @@ mod tests {
 
     const GUID: &str = "6ba7b810-9dad-11d1-80b4-00c04fd430c8";
 
-    struct OneSubject(&'static str);
-
-    impl SubjectRights for OneSubject {
-        fn allows_any<'a>(
-            &'a self,
-            subjects: &'a [String],
-            _: Deadline,
-        ) -> BoxFuture<'a, Result<bool, String>> {
-            Box::pin(async move { Ok(subjects.iter().any(|it| it == self.0)) })
-        }
-    }
-
     /// Apicurio cannot be used, because it has neither GUIDs nor contexts.
     #[tokio::test]
     async fn a_schema_is_hidden_unless_the_registry_lists_an_allowed_subject() {
@@ -163,20 +178,20 @@ mod tests {
         ];
         let responses = responses.map(|(path, body)| (path, body.to_string()));
         let registry = serve_paths(responses.into(), CACHE_BYTES).await;
-        let is_hidden = async |id, subject| {
-            let rights = SchemaRights::limited(OneSubject(subject));
+        let is_hidden = async |id, topic: &str| {
+            let rights = SchemaRights::of_topic(topic.parse().unwrap());
             let deadline = Deadline::after(Duration::from_secs(60));
             let found = registry.for_reader(id, &rights, deadline).await;
             found.map(|it| it.is_hidden)
         };
         let guid = SchemaId::Guid(GUID.parse().unwrap());
-        assert_eq!(is_hidden(guid, "orders-value").await, Ok(false));
-        assert_eq!(is_hidden(guid, "bills-value").await, Ok(true));
+        assert_eq!(is_hidden(guid, "orders").await, Ok(false));
+        assert_eq!(is_hidden(guid, "bills").await, Ok(true));
         let [unlisted, unusable, unknown] = [2, 3, 4].map(SchemaId::Number);
-        assert_eq!(is_hidden(unlisted, "orders-value").await, Ok(true));
+        assert_eq!(is_hidden(unlisted, "orders").await, Ok(true));
         let without_details = Err(SchemaError::Unusable(HIDDEN.to_owned()));
-        assert_eq!(is_hidden(unusable, "orders-value").await, without_details);
+        assert_eq!(is_hidden(unusable, "orders").await, without_details);
         let not_found = Err(SchemaError::NotFound);
-        assert_eq!(is_hidden(unknown, "orders-value").await, not_found);
+        assert_eq!(is_hidden(unknown, "orders").await, not_found);
     }
 }

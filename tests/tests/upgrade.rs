@@ -13,6 +13,7 @@ use sluice_tests::{ApiClient, EventReader, TestKafka, TestNodeBuilder, TestQueue
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
+const RELEASE_0_5_0: &str = "a8852b98";
 const RELEASE_0_4_0: &str = "34ba5cc4";
 const RELEASE_0_3_0: &str = "f380987b";
 const RELEASE_0_1_0: &str = "5a7e12ad";
@@ -120,6 +121,12 @@ async fn clients_continue(state: &GoldenState, volume: &Path) -> Option<u16> {
     the_writer_continues(&client, &kafka).await;
     queues_continue(&client, &held).await;
     client.call(Method::GET, INSTANCE, ()).await.status()
+}
+
+#[tokio::test]
+async fn all_that_0_5_0_has_stored_opens_in_place() {
+    let state = GoldenState::unpack(RELEASE_0_5_0);
+    assert_eq!(clients_continue(&state, &state.volume()).await, Some(200));
 }
 
 #[tokio::test]

@@ -22,6 +22,9 @@ pub trait OwnerCall: Serialize + DeserializeOwned + 'static {
     const NAME: &'static str;
     const EFFECT: Effect;
     const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Other);
+    /// Whether the owner looks the caller up, and gets its Kafka login. Otherwise a forwarded call runs
+    /// with the rights of the node.
+    const NEEDS_CALLER: bool = !<Self::To>::IS_ADMITTED_ONCE;
 
     type To: Recipient;
     type Output: Serialize + DeserializeOwned;
@@ -91,8 +94,9 @@ pub trait Recipient: Serialize + DeserializeOwned {
     const ANY_NODE_CAN_SERVE: bool = false;
     /// Whether operators see its calls among the requests of a session's clients.
     const COUNTS_REQUESTS: bool = false;
-    /// Whether only the entry node admits its calls. The owner then neither looks the caller up, nor
-    /// refuses a call because it is busy.
+    /// Whether only the entry node admits its calls. The owner then refuses none because it is
+    /// busy, and knows the caller only if a call [needs it](OwnerCall::NEEDS_CALLER). Their handlers
+    /// check the rights, so such a call has no `resolve` and no `required_rights`.
     const IS_ADMITTED_ONCE: bool = false;
 
     /// The node that its calls use: [`Services`], except in the simulation of a cluster.
@@ -174,7 +178,7 @@ impl Effect {
     }
 
     /// Returns whether a forwarded request is sent again after an attempt that has failed, if it
-    /// has time left. This is the only rule for retries between nodes.
+    /// has time left. This is the only rule for retries of calls.
     pub(crate) fn allows_another_attempt(self, applied: Applied) -> bool {
         match applied {
             Applied::NotHere | Applied::CutOff => true,

@@ -10,6 +10,7 @@
 //!           ├─▶ here: the call runs                             └─▶ here: the call runs
 //!           └─▶ elsewhere: peer/client.rs ══════════════▶
 //! ```
+//! Only the entry node checks the rights for a queue's command (`Recipient::IS_ADMITTED_ONCE`).
 //! `call.rs` is what a call declares, and `context.rs` who makes it and until when (`times.rs`).
 //! Every step fails with a [`Problem`](problem::Problem), which also travels between nodes.
 

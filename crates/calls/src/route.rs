@@ -1,5 +1,6 @@
 //! The only sender of calls. It takes one to the node that can serve it, in at most one hop and
-//! within its time limits.
+//! within its time limits. What a node asks on its own behalf, such as the outcome of a push, is a
+//! query (`PeerCall`) and no call.
 //!
 //! ```text
 //!   locate the recipient, for example the running session <--------------------------+

@@ -6,8 +6,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{
-    AccessFile, ApiClient, TestEndpoint, TestKafka, TestNode, TestQueue, TestSchemaRegistry,
-    eventually, unique,
+    AccessFile, ApiClient, TestCluster, TestEndpoint, TestKafka, TestNode, TestQueue,
+    TestSchemaRegistry, eventually, unique,
 };
 
 use super::avro::URL_VARIABLE;
@@ -184,31 +184,40 @@ async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
     let access = AccessFile::create(&["shop", "auditor"], RULES).unwrap();
     let kafka = TestKafka::shared().await;
     let registry = TestSchemaRegistry::shared().await;
-    let node = TestNode::builder()
-        .kafka(kafka)
-        .access(&access)
-        .env(URL_VARIABLE, registry.url())
-        .env("SLUICE_CLUSTER__ID", unique("hidden"));
-    let node = node.start().await;
+    let cluster = TestCluster::builder(kafka.bootstrap()).access(&access);
+    let cluster = cluster.env(URL_VARIABLE, registry.url()).start().await;
     let topic = create_topic("shop").await;
     let own = register_field(&format!("{topic}-key"), "id").await;
     let foreign = register_field(&format!("{}-key", unique("billing")), "id").await;
-    let job = |id| TestRecord::value("job").key(framed_seven(id));
-    kafka
-        .produce(&topic, [own, foreign].map(job))
-        .await
-        .unwrap();
+    let jobs = [own, foreign].map(|id| TestRecord::value("job").key(framed_seven(id)));
+    kafka.produce(&topic, jobs).await.unwrap();
     let name = unique("shop");
-    let [shop, auditor] = ["shop", "auditor"]
-        .map(|it| TestQueue::named(&access.client(it, &node.client()), &name, &[&topic]));
-    let options = json!({"start": "earliest", "max_deliveries": 1});
-    shop.configure(options).await.expect(200);
+    let queue_of = |principal, node| {
+        TestQueue::named(
+            &access.client(principal, &cluster.client(node)),
+            &name,
+            &[&topic],
+        )
+    };
+    let [shop, auditor] = ["shop", "auditor"].map(|principal| queue_of(principal, 0));
+    shop.configure(json!({"start": "earliest"}))
+        .await
+        .expect(200);
+    // Each caller asks the owner and the other nodes, and has its own number of matches.
+    let callers =
+        (0..3).flat_map(|node| [(queue_of("shop", node), 1), (queue_of("auditor", node), 2)]);
+    let callers = Vec::from_iter(callers);
 
     let key = r#"{"id":7}"#;
-    let query = "key=%7B%22id%22%3A7%7D";
+    let get_selected = async |queue: &TestQueue, path: &str| {
+        let path = format!("{path}?key=%7B%22id%22%3A7%7D");
+        queue.get(&path).await.expect(200).json
+    };
     let listed = async |queue: &TestQueue, path: &str, member: &str| {
-        let page = queue.get(&format!("{path}?{query}")).await.expect(200);
-        page[member].as_array().unwrap().len()
+        get_selected(queue, path).await[member]
+            .as_array()
+            .unwrap()
+            .len()
     };
     let counted = async |queue: &TestQueue, action: &str, member: &str| {
         let body = json!({"key": key, "dry_run": true});
@@ -218,9 +227,10 @@ async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
         counted(&auditor, "cancel", "cancelled").await == 2
     })
     .await;
-    assert_eq!(counted(&shop, "cancel", "cancelled").await, 1);
-    assert_eq!(listed(&auditor, "messages", "messages").await, 2);
-    assert_eq!(listed(&shop, "messages", "messages").await, 1);
+    for (queue, matches) in &callers {
+        assert_eq!(counted(queue, "cancel", "cancelled").await, *matches);
+        assert_eq!(listed(queue, "messages", "messages").await, *matches);
+    }
 
     let received = shop.receive_count(2, json!({})).await;
     shop.finish("reject", &received, json!({})).await;
@@ -228,11 +238,14 @@ async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
         listed(&auditor, "dead-letters", "dead_letters").await == 2
     })
     .await;
-    assert_eq!(listed(&shop, "dead-letters", "dead_letters").await, 1);
-    for (queue, expected) in [(&auditor, 2), (&shop, 1)] {
-        let reasons = queue.get(&format!("dead-letters/reasons?{query}")).await;
-        assert_eq!(reasons.expect(200)["reasons"][0]["count"], expected);
-        assert_eq!(counted(queue, "redrive", "redriven").await, expected);
+    for (queue, matches) in &callers {
+        assert_eq!(
+            listed(queue, "dead-letters", "dead_letters").await,
+            *matches
+        );
+        let reasons = get_selected(queue, "dead-letters/reasons").await;
+        assert_eq!(reasons["reasons"][0]["count"], *matches);
+        assert_eq!(counted(queue, "redrive", "redriven").await, *matches);
     }
 
     // A replay outlives its request, so it has only the schemas of the topic.

@@ -153,6 +153,7 @@ pub(super) struct CancelSelected(BulkRequest);
 impl OwnerCall for CancelSelected {
     const NAME: &'static str = "queue/cancel-selected";
     const EFFECT: Effect = Effect::WriteOnce;
+    const NEEDS_CALLER: bool = true;
 
     type To = ToQueue;
     type Output = CancelledMessages;

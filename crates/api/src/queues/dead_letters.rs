@@ -249,6 +249,7 @@ pub(super) struct ListDeadLetters {
 impl OwnerCall for ListDeadLetters {
     const NAME: &'static str = "queue/dead-letters";
     const EFFECT: Effect = Effect::Read;
+    const NEEDS_CALLER: bool = true;
 
     type To = ToQueue;
     type Output = ResultPage<sluice_queues::DeadLetter>;
@@ -275,6 +276,7 @@ pub(super) struct CountDeadLetters {
 impl OwnerCall for CountDeadLetters {
     const NAME: &'static str = "queue/count-dead-letters";
     const EFFECT: Effect = Effect::Read;
+    const NEEDS_CALLER: bool = true;
 
     type To = ToQueue;
     type Output = ReasonCounts;
@@ -301,6 +303,7 @@ pub(super) struct TakeDeadLetters {
 impl OwnerCall for TakeDeadLetters {
     const NAME: &'static str = "queue/take-dead-letters";
     const EFFECT: Effect = Effect::WriteOnce;
+    const NEEDS_CALLER: bool = true;
 
     type To = ToQueue;
     type Output = TakenDeadLetters;

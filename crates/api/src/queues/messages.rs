@@ -283,6 +283,7 @@ pub(super) struct FindMessages {
 impl OwnerCall for FindMessages {
     const NAME: &'static str = "queue/messages";
     const EFFECT: Effect = Effect::Read;
+    const NEEDS_CALLER: bool = true;
 
     type To = ToQueue;
     type Output = ResultPage<InspectedMessage>;

@@ -63,7 +63,8 @@ macro_rules! take_selector {
 }
 pub(super) use take_selector;
 
-/// Returns the schemas with which the owner of a queue decodes keys for this caller.
+/// Returns the schemas with which the owner of a queue decodes keys for this caller. The call must set
+/// [`OwnerCall::NEEDS_CALLER`].
 pub(super) fn caller_schemas(here: &Here<'_, ToQueue>) -> CallerSchemas {
     let rights = schema_rights(here.call.caller(), &here.node.kafka);
     CallerSchemas(Some(here.node.record_encoder.for_reader(rights)))

@@ -113,7 +113,7 @@ impl PeerClient {
         };
         let mut head = CallHead::of_client(C::NAME, owner.node.incarnation, call);
         head.max_response_bytes = Some(max_bytes);
-        if !<C::To>::IS_ADMITTED_ONCE {
+        if C::NEEDS_CALLER {
             head.sealed_login = self.seal_login(call);
         }
         let mut body = encode_arguments(addressed)?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   entry node                                          owner
-//!   route.rs ──▶ client.rs ═══ heads.rs, arguments ═══▶ server.rs ──▶ routes.rs ──▶ the call runs
+//!   route.rs ──▶ client.rs ═══ heads.rs, arguments ═══▶ server.rs ──▶ routes.rs ──▶ admit.rs, route.rs
 //!            ◀──           ◀══ heads.rs, result, payload
 //!   response ── delivered ════════════════════════════▶           ──▶ the position advances
 //! ```

@@ -53,11 +53,10 @@ impl<S> Copy for PeerRoute<S> {}
 impl<S> PeerRoute<S> {
     /// Returns the route of a call on behalf of a client.
     pub const fn call<C: ServedCall>() -> Self {
-        let is_admitted = <C::To>::IS_ADMITTED_ONCE;
         Self {
             name: C::NAME,
-            checks_caller: !is_admitted,
-            when_busy: if is_admitted {
+            checks_caller: C::NEEDS_CALLER,
+            when_busy: if <C::To>::IS_ADMITTED_ONCE {
                 WhenBusy::Acknowledge
             } else {
                 C::WHEN_BUSY

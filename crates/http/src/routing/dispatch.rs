@@ -63,7 +63,7 @@ pub async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem>
     Ok(input)
 }
 
-/// Serves a request that every node can serve.
+/// Serves a request whose handler runs on this node. That may send commands to the owner of a queue.
 ///
 /// # Errors
 /// If the request is refused, or its handler fails or runs out of time.

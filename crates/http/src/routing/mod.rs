@@ -1,7 +1,7 @@
 //! Takes a request to its handler, and connects the handler with `sluice-calls`.
 //!
 //! ```text
-//! dispatch.rs     parses a request; serves one that every node can serve
+//! dispatch.rs     parses a request; serves one whose handler runs here, and may send commands
 //! owner_calls.rs  serves one that becomes a call to an owner
 //! admission.rs    has both kinds admitted
 //! ```

@@ -19,7 +19,7 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{ApiClient, Event, EventReader, TestNode};
+use sluice_tests::{ApiClient, Event, EventReader, TestNode, eventually};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -33,6 +33,20 @@ pub(crate) async fn open(client: &ApiClient, topic: &str, query: &str) -> (Event
     let first = stream.next().await.unwrap();
     assert_eq!(first.name, "position", "{first:?}");
     (stream, first.id.unwrap())
+}
+
+/// Opens a stream, and reconnects while it begins with an error that is worth a retry.
+pub(crate) async fn open_with_retries(client: &ApiClient, topic: &str, query: &str) -> EventReader {
+    eventually(3 * DEADLINE, "the stream opens", async || {
+        let mut stream = EventReader::open(request(client, topic, query)).await;
+        let first = stream.next().await.unwrap();
+        if first.name == "problem" {
+            return Err(first.data.to_string());
+        }
+        assert_eq!(first.name, "position", "{first:?}");
+        Ok(stream)
+    })
+    .await
 }
 
 /// Returns the next event that has more than a cursor.

@@ -71,6 +71,7 @@ REFUSED_FIELDS = {
     "push.url": "the operator lists the allowed URLs",
     "queue": "only a queue with push can be paused",
     "from": "a time cannot be described by a pattern, and partitions must be in offsets",
+    "min_from": "its partitions must be in offsets",
     "until": "a time cannot be described by a pattern, and it must be after from",
     "after": "a cursor cannot be invented",
     "start": "it must name offsets that exist, for topics that are new to the queue",

@@ -32,10 +32,11 @@ fn described_port(port: PortKind) -> Value {
 fn credentials_are_required_where_the_route_is_not_public() {
     for port in [PortKind::Client, PortKind::Admin] {
         let document = serde_json::to_value(openapi_document(port, true)).unwrap();
+        let open_document = described_port(port);
         let schemes = &document["components"]["securitySchemes"];
         assert_eq!(
             schemes["bearer"],
-            described_port(port)["components"]["securitySchemes"]["bearer"]
+            open_document["components"]["securitySchemes"]["bearer"]
         );
         for route in routes_of_port(port).filter(|route| route.describe.is_some()) {
             let method = route.method.as_str().to_lowercase();
@@ -46,7 +47,7 @@ fn credentials_are_required_where_the_route_is_not_public() {
                 let (name, _) = scheme.as_object().unwrap().iter().next().unwrap();
                 assert!(schemes[name].is_object(), "{name}");
             }
-            let open = &described_port(port)["paths"][route.path][&method];
+            let open = &open_document["paths"][route.path][&method];
             assert!(open["security"].is_null());
         }
     }

@@ -35,12 +35,12 @@ pub(crate) async fn open(client: &ApiClient, topic: &str, query: &str) -> (Event
     (stream, first.id.unwrap())
 }
 
-/// Opens a stream, and reconnects while it begins with an error that is worth a retry.
+/// Opens a stream, and reconnects while it begins with a 503 or a 504. Any other error fails the test.
 pub(crate) async fn open_with_retries(client: &ApiClient, topic: &str, query: &str) -> EventReader {
     eventually(3 * DEADLINE, "the stream opens", async || {
         let mut stream = EventReader::open(request(client, topic, query)).await;
         let first = stream.next().await.unwrap();
-        if first.name == "problem" {
+        if matches!(first.data["status"].as_u64(), Some(503 | 504)) {
             return Err(first.data.to_string());
         }
         assert_eq!(first.name, "position", "{first:?}");

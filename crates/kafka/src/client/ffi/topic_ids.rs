@@ -43,7 +43,7 @@ pub(crate) fn pin_topic_id<C: rdkafka::ClientContext>(
 /// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
 ///
 /// # Errors
-/// No broker responded in time.
+/// The broker that was asked did not respond in time.
 pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     topics: &[CString],
@@ -64,7 +64,7 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
 /// whether it may read each (KIP-430). A broker that reports no operations at all is taken to allow reading.
 ///
 /// # Errors
-/// No broker responded in time.
+/// The broker that was asked did not respond in time.
 pub(crate) fn read_rights<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     topics: &[TopicName],
@@ -154,9 +154,11 @@ pub(crate) fn brokers_known_to<C: rdkafka::ClientContext>(
 /// How topics are described.
 #[derive(Clone, Copy)]
 enum Describe {
+    /// librdkafka asks the controller, and KRaft names a random broker as that. The request waits for
+    /// that broker even if others are reachable.
     Anywhere,
     AtBroker(i32),
-    /// By any broker, with the operations that its ACLs allow the client.
+    /// As `Anywhere`, with the operations that Kafka's ACLs allow the client.
     WithOperations,
 }
 

@@ -170,8 +170,8 @@ struct Record<'a> {
     #[serde(borrow)]
     value: &'a RawValue,
     value_encoding: Option<String>,
-    /// A node of version 0.1.0 does not send it.
-    tombstone: Option<bool>,
+    #[serde(default)]
+    tombstone: bool,
     #[serde(borrow)]
     headers: Vec<Header<'a>>,
 }
@@ -224,16 +224,10 @@ fn headers_text(headers: &[Header<'_>]) -> String {
 
 /// Formats the value of a record for people. Without a chosen format, a text that is JSON has no quotes.
 fn value_text(record: &Record<'_>, format: Option<Format>) -> String {
-    let value = record.value.get();
-    if value == "null" {
-        return match (record.tombstone, format) {
-            (Some(false), _) => value.to_owned(),
-            (Some(true), _) | (None, None | Some(Format::String | Format::Binary)) => {
-                "(tombstone)".to_owned()
-            }
-            (None, Some(_)) => "(tombstone or null)".to_owned(),
-        };
+    if record.tombstone {
+        return "(tombstone)".to_owned();
     }
+    let value = record.value.get();
     if format.is_none()
         && record.value_encoding.is_none()
         && let Ok(text) = serde_json::from_str::<String>(value)

@@ -37,30 +37,11 @@ impl NodeAgent {
     /// # Errors
     /// [`NodeChangeError`]. After [`Error::OutcomeUnknown`] the node may be draining nevertheless.
     pub async fn drain(&self, name: &NodeName) -> Result<(), NodeChangeError> {
-        let drained = self.drain_with(name, Command::DrainNode).await;
-        if drained != Err(Error::UpgradeInProgress.into()) {
-            return drained;
-        }
-        // Protocol version 1 has only the drain of a stopping node, which takes the vote.
-        let of_version_1 = |NodeDrain { node, revision, at }| Command::ChangeNode {
-            node,
-            revision,
-            to: NodeState::Draining,
-            at,
-        };
-        self.drain_with(name, of_version_1).await
-    }
-
-    async fn drain_with(
-        &self,
-        name: &NodeName,
-        to_command: impl Fn(NodeDrain) -> Command,
-    ) -> Result<(), NodeChangeError> {
         self.change_node(name, |node, registry| match node.state {
             NodeState::Dead => Err(NodeChangeError::Dead),
             NodeState::Draining => Ok(None),
             NodeState::Alive if !registry.has_other_worker(name) => Err(NodeChangeError::LastNode),
-            NodeState::Alive => Ok(Some(to_command(NodeDrain {
+            NodeState::Alive => Ok(Some(Command::DrainNode(NodeDrain {
                 node: node.id.clone(),
                 revision: node.revision,
                 at: self.options.wall_clock.now(),

@@ -62,7 +62,7 @@ impl Node {
     }
 
     /// Returns whether the node drains because its process is about to end, and so gives up its
-    /// vote. Protocol version 1 knows no other drain.
+    /// vote.
     pub fn is_stopping(&self) -> bool {
         self.state == NodeState::Draining && !self.keeps_vote
     }

@@ -8,9 +8,8 @@ use sluice_api_types::problem::Code;
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
 
-/// Codes that no test can provoke. They would need an unknown bug in Sluice, or a second protocol
-/// version.
-const UNTESTED_CODES: [&str; 2] = ["internal", "upgrade_in_progress"];
+/// Codes that no test can provoke. They would need an unknown bug in Sluice.
+const UNTESTED_CODES: [&str; 1] = ["internal"];
 
 /// Returns the problems that tests expect literally: `expect_problem(404, "code")`.
 fn expected_by_tests() -> BTreeSet<(u16, String)> {

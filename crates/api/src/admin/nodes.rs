@@ -109,7 +109,7 @@ operation! {
     effect: Write,
     audit: Drain,
     response_type: Other,
-    errors: &[&[NodeNotFound, NodeDead, NodeAlone, LastNode, NoQuorum, OutcomeUnknown]],
+    errors: &[&[NodeNotFound, NodeDead, NodeAlone, LastNode, NoQuorum, OutcomeUnknown, UpgradeInProgress]],
     openapi: {
         operation_id = "drain",
         params(("name" = String, Path, description = "The node's name", example = "sluice-0")),

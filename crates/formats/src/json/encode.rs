@@ -65,8 +65,7 @@ impl PayloadWriter<'_> {
         self.write_key_and_value(out, record);
     }
 
-    /// Like [`write`](Self::write), and adds `tombstone` if the value is `null`. `false` is written
-    /// too, so that a client can tell it from the record of an older node, which has neither.
+    /// Like [`write`](Self::write), and adds `tombstone` if the value is `null`.
     pub fn write_with_tombstone(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
         if self.write_key_and_value(out, record) {
             out.extend_from_slice(match record.value {

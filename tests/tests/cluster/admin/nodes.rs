@@ -71,6 +71,18 @@ async fn a_frozen_node_does_not_use_up_the_time_of_a_short_request() {
 }
 
 #[tokio::test]
+async fn a_change_that_needs_a_later_protocol_version_is_refused_and_changes_nothing() {
+    let cluster = start(NO_KAFKA, &[("SLUICE_CLUSTER__MAX_PROTOCOL_VERSION", "1")]).await;
+    let admin = cluster.node(0).admin();
+    admin
+        .post_node_action(&node_name(1), "drain")
+        .await
+        .expect_problem(503, "upgrade_in_progress");
+    let seen = cluster_status(&admin).await;
+    assert_eq!(node_status(&seen, 1)["state"], "alive", "{seen}");
+}
+
+#[tokio::test]
 async fn a_dead_node_is_shown_removed_and_taken_in_again() {
     let cluster = start(NO_KAFKA, &[]).await;
     let dead = (leader_number(&cluster).await + 1) % 3;

@@ -1,7 +1,5 @@
 //! Nodes give up their votes before they stop, one or several at once.
 
-use sluice_raft::ProtocolVersion;
-
 use super::*;
 use crate::cluster::now;
 use crate::{choose_by_seed, simulate};
@@ -139,16 +137,5 @@ fn a_drained_node_takes_over_from_stopping_voters_and_gives_up_its_own_vote_when
         drain(&mut cluster, second);
         stop_gracefully(&mut cluster, &[leader, first]);
         wait_for_voters(&mut cluster, &[second]);
-    });
-}
-
-/// Nodes of the first release cannot read the drain that keeps the vote.
-#[test]
-fn under_protocol_version_1_a_drain_works_and_takes_the_vote() {
-    simulate(1, || {
-        network().version = Some(ProtocolVersion::from_number(1));
-        let (mut cluster, [leader, drained, other]) = start();
-        drain(&mut cluster, drained);
-        wait_for_voters(&mut cluster, &[leader, other]);
     });
 }

@@ -4,7 +4,7 @@ use sluice_raft::ProtocolVersion;
 use sluice_raft::agent::{NodeChangeError, NodePhase};
 
 use super::*;
-use crate::{choose_by_seed, simulate};
+use crate::simulate;
 
 fn is_removed(witness: usize, number: usize) -> Result<(), String> {
     let entry = registry(witness).node(&name(number));
@@ -47,8 +47,7 @@ fn a_node_drains_and_comes_back_whoever_is_asked() {
 
 #[test]
 fn the_last_node_that_accepts_work_cannot_be_drained() {
-    simulate(2, || {
-        network().version = choose_by_seed(&[None, Some(ProtocolVersion::from_number(1))]);
+    simulate(1, || {
         let (mut cluster, [leader, drained, dies]) = start();
         let dead = incarnation(dies);
         cluster.kill(dies);

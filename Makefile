@@ -15,7 +15,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all logins librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare bench-registry chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
+.PHONY: help help-all logins librdkafka push senders verify fix reference test test-costs soak clients bench bench-clients bench-compare chart chart-config image-lint image-run release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories features logs links golden
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -115,9 +115,6 @@ bench-clients: $(TOOLS)/bench ## measure the client libraries beside BullMQ, and
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
-
-bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
-	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)
 
 # Check the Helm chart: lint, unit tests, schemas of Kubernetes (Go, Python).
 chart: $(TOOLS)/go $(TOOLS)/python ### check the Helm chart

@@ -34,7 +34,6 @@ pub mod rebalance;
 mod registry;
 mod replica;
 mod server;
-pub mod snapshot;
 mod store;
 #[cfg(test)]
 mod test_network;

@@ -16,7 +16,6 @@
 
 #![forbid(unsafe_code)]
 
-mod codecs;
 mod common;
 mod compare;
 mod failover;
@@ -54,12 +53,10 @@ enum Benchmark {
     Interfaces(interfaces::Options),
     Compare(compare::Options),
     Scaling(load::scaling::Options),
-    Cost(load::cost::Options),
     Overload(load::overload::Options),
     Latency(latency::Options),
     Idle(idle::Options),
     Partitions(partitions::Options),
-    Codecs(codecs::Options),
     Failover(failover::Options),
     Forward(forward::Options),
     Queue(queue::Options),
@@ -80,16 +77,14 @@ async fn main() -> Result<(), Error> {
     let kafka = TestKafka::shared().await;
     print_heading(arguments.subcommand_name().unwrap_or_default(), kafka);
     match benchmark {
-        Benchmark::Replicated(options) => replicated::run(kafka, options).await,
+        Benchmark::Replicated(options) => replicated::run(options).await,
         Benchmark::Compare(options) => compare::run(kafka, options).await,
         Benchmark::Scaling(options) => load::scaling::run(kafka, options).await,
-        Benchmark::Cost(options) => load::cost::run(kafka, options).await,
         Benchmark::Overload(options) => load::overload::run(kafka, options).await,
         Benchmark::Interfaces(options) => interfaces::run(kafka, options).await,
         Benchmark::Latency(options) => latency::run(kafka, options).await,
         Benchmark::Idle(options) => idle::run(kafka, options).await,
         Benchmark::Partitions(options) => partitions::run(kafka, options).await,
-        Benchmark::Codecs(options) => codecs::run(kafka, options).await,
         Benchmark::Failover(options) => failover::run(kafka, options).await,
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Queue(options) => queue::run(kafka, options).await,

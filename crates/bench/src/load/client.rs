@@ -129,8 +129,6 @@ impl LoadClient {
 pub(super) enum Route {
     /// Each request goes to the next node, as behind an Ingress.
     RoundRobin,
-    Owner,
-    OtherNode,
     /// Each client stays on one node, as behind a Kubernetes Service.
     KeptConnection,
 }
@@ -149,8 +147,6 @@ pub(super) async fn run_without_pause(
             turn += 1;
             let node = match route {
                 Route::RoundRobin => turn,
-                Route::Owner => client.owner,
-                Route::OtherNode => client.owner + 1,
                 Route::KeptConnection => client.kept_node,
             };
             let outcome = client.request(cluster, node % cluster.nodes().len()).await;

@@ -1,7 +1,6 @@
 //! Measures a cluster whose nodes are the bottleneck. See `docs/internals/benchmarks.md`.
 
 mod client;
-pub(crate) mod cost;
 mod following;
 pub(crate) mod overload;
 pub(crate) mod scaling;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sluice_tests::{Error, TestKafka, TestQueue, unique};
 
 use super::client::{Body, LoadClient};
-use crate::common::backlog::{Backlog, Keys};
+use crate::common::backlog::Backlog;
 use crate::common::{DirectCluster, PollOptions, Poller};
 
 const VALUE_BYTES: usize = 100;
@@ -23,7 +23,7 @@ pub(super) async fn write_backlog(kafka: &TestKafka, partitions: i32) -> Result<
     let backlog = Backlog {
         records: BACKLOG_RECORDS,
         value_bytes: VALUE_BYTES,
-        keys: Keys::Even(KEYS),
+        keys: KEYS,
         partitions,
     };
     backlog.write(kafka).await

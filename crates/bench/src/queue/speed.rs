@@ -2,17 +2,34 @@
 
 use std::time::Duration;
 
+use clap::Args;
 use serde_json::json;
-use sluice_tests::{Error, TestKafka};
+use sluice_tests::{Error, TestKafka, TestNode, TestQueue};
 use tokio::time::Instant;
 
-use super::Options;
 use super::jetstream::JetStream;
-use super::measured_cluster::MeasuredCluster;
 use super::worker::{HttpWorker, take_messages};
-use crate::common::backlog::{Backlog, Keys};
-use crate::common::{Summary, Table, turns};
+use crate::common::backlog::Backlog;
+use crate::common::{DirectCluster, Summary, Table, turns};
 
+/// Measures how fast workers get through a queue in key order, beside NATS JetStream
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Runs only the cases whose names contain this text. Can be repeated
+    #[arg(long, default_value = "")]
+    only: Vec<String>,
+    /// The number of rounds. In each round, every side is measured once
+    #[arg(long, env = "BENCH_ROUNDS", default_value_t = 3)]
+    rounds: usize,
+}
+
+impl Options {
+    fn selects(&self, case: &str) -> bool {
+        self.only.iter().any(|text| case.contains(text))
+    }
+}
+
+const NODES: usize = 3;
 const VALUE_BYTES: usize = 100;
 
 /// The longest wait for the first scan of a new queue, which is not measured.
@@ -84,7 +101,7 @@ struct Cost {
 /// A case whose backlog both servers have.
 struct Prepared<'a> {
     case: &'a Case,
-    nodes: &'a MeasuredCluster,
+    nodes: &'a DirectCluster,
     topic: String,
     jetstream: &'a JetStream,
     stream: String,
@@ -100,19 +117,23 @@ impl Prepared<'_> {
 
     async fn measure_sluice(&self, side: Side) -> Cost {
         let case = self.case;
-        let placed = self.nodes.create_queue(&self.topic, json!({})).await;
-        self.nodes.cluster.wait_until_idle(FIRST_SCAN_LIMIT).await;
-        let cpu_before = self.nodes.cluster.cpu_seconds();
+        let clients = self.nodes.clients();
+        let queue = TestQueue::new(&clients[0], &[&self.topic]);
+        queue.configure(json!({"order": "key"})).await.expect(200);
+        let owner = self.nodes.node_number(&queue.owner().await);
+        let owner = owner.expect("the owner is a node of this cluster");
+        self.nodes.wait_until_idle(FIRST_SCAN_LIMIT).await;
+        let cpu_before = self.nodes.cpu_seconds();
         let began = Instant::now();
         let node = match side {
-            Side::OtherNode => placed.other_node,
-            _ => placed.owner.client(),
+            Side::OtherNode => &clients[(owner + 1) % NODES],
+            _ => &clients[owner],
         };
-        let mut workers = HttpWorker::connect(&node, &placed.queue, case.workers, case.batch).await;
+        let mut workers = HttpWorker::connect(node, &queue, case.workers, case.batch).await;
         take_messages(&mut workers, case.messages).await;
         let time = began.elapsed();
-        let cpu_seconds = self.nodes.cluster.cpu_seconds() - cpu_before;
-        placed.queue.delete().await.expect(204);
+        let cpu_seconds = self.nodes.cpu_seconds() - cpu_before;
+        queue.delete().await.expect(204);
         Cost { time, cpu_seconds }
     }
 
@@ -165,8 +186,8 @@ impl Prepared<'_> {
     }
 }
 
-pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Error> {
-    let nodes = MeasuredCluster::start(kafka).await?;
+pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
+    let nodes = DirectCluster::start(NODES, TestNode::builder().kafka(kafka)).await?;
     let jetstream = JetStream::start().await;
     let mut table = Table::new([
         "case",
@@ -183,7 +204,7 @@ pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Erro
             // The last workers get full batches too.
             records: case.messages + case.workers * case.batch,
             value_bytes: VALUE_BYTES,
-            keys: Keys::Even(case.keys),
+            keys: case.keys,
             partitions: 1,
         };
         let prepared = Prepared {

@@ -9,8 +9,6 @@ use sluice_tests::{ApiClient, TestQueue};
 
 use crate::common::KeepAliveConnection;
 
-pub(super) const QUEUE_IS_EMPTY: &str = "the queue is empty: see --messages";
-
 /// A client that does nothing with its messages.
 pub(crate) trait Worker {
     /// Acknowledges its messages, waits for the confirmation, and takes the next ones. Returns
@@ -42,7 +40,7 @@ pub(crate) struct HttpWorker {
 
 impl HttpWorker {
     /// Returns a worker that asks for `batch` messages at a time.
-    pub(super) fn new(connection: KeepAliveConnection, queue_path: &str, batch: usize) -> Self {
+    fn new(connection: KeepAliveConnection, queue_path: &str, batch: usize) -> Self {
         Self {
             connection,
             path: format!("{queue_path}/receive"),
@@ -65,11 +63,6 @@ impl HttpWorker {
             workers.push(Self::new(connection, &queue.path(), batch));
         }
         workers
-    }
-
-    /// Returns the response with its current messages.
-    pub(super) fn response(&self) -> &str {
-        text(self.connection.body())
     }
 }
 
@@ -102,13 +95,7 @@ pub(crate) fn texts_of<'a>(json: &'a str, name: &str) -> Vec<&'a str> {
         .collect()
 }
 
-pub(super) fn receipts(response: &[u8]) -> Vec<&str> {
-    let receipts = texts_of(text(response), "receipt");
-    assert!(!receipts.is_empty(), "{QUEUE_IS_EMPTY}");
-    receipts
-}
-
-pub(super) fn assert_confirmed(response: &[u8]) {
+fn assert_confirmed(response: &[u8]) {
     let response = text(response);
     let results = response.rsplit_once('[').map_or("", |(_, results)| results);
     assert!(results.starts_with(r#""confirmed""#), "{response}");

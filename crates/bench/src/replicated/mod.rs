@@ -67,8 +67,6 @@ enum Part {
     Queues,
     /// Reads few and many partitions from a near and a far broker
     Reading,
-    /// Measures the CPU time of a write, before and after writes to 2,000 other partitions
-    Cost,
 }
 
 async fn start_kafka(port: Option<u16>) -> Result<TestKafka, Error> {
@@ -105,7 +103,7 @@ fn far_bootstrap(kafka: &TestKafka, round_trip: Duration) -> String {
     kafka.proxied_bootstrap()
 }
 
-pub(crate) async fn run(single_broker: &TestKafka, options: Options) -> Result<(), Error> {
+pub(crate) async fn run(options: Options) -> Result<(), Error> {
     let kafka = start_kafka(options.kafka_port).await?;
     let mut comparison = Comparison::new(options.rounds);
     if let Some(base) = &options.base {
@@ -130,8 +128,6 @@ pub(crate) async fn run(single_broker: &TestKafka, options: Options) -> Result<(
             Part::Transactions => writes::transactions(&kafka, comparison, seconds).await?,
             Part::Queues => queues::run(&kafka, comparison, options.seconds).await?,
             Part::Reading => reading::run(&kafka, comparison, options.records).await?,
-            // One client needs a fast broker to use enough CPU time for a measurement.
-            Part::Cost => writes::cost(single_broker, comparison, seconds).await?,
         }
     }
     println!("{}", comparison.table());

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-use serde_json::{Value, json};
 use sluice_tests::{ApiClient, Error, TestKafka, TestNode};
 
 use super::java::JavaTask;
@@ -191,48 +189,4 @@ async fn create_internal_topics(kafka: &TestKafka, load: &Load) {
     let node = TestNode::builder().kafka(kafka).start().await;
     load.write_transactions(&node.client(), 0.0).await;
     gather_leaders(kafka).await;
-}
-
-pub(super) async fn cost(
-    kafka: &TestKafka,
-    comparison: &mut Comparison,
-    seconds: f64,
-) -> Result<(), Error> {
-    let load = Load::create(kafka, ONE_CLIENT).await?;
-    let shape = Shape {
-        topics: 20,
-        ..MANY_PARTITIONS
-    };
-    let others = Load::create(kafka, shape).await?;
-    let record = |partition| json!({"partition": partition, "value": 0});
-    let records: Vec<Value> = (0..shape.partitions).map(record).collect();
-    let to_each_partition = json!({"records": records});
-    for (case, written_before) in [
-        ("one write on a new node, CPU µs", &[][..]),
-        (
-            "one write after writes to 2,000 other partitions, CPU µs",
-            &others.topics[..],
-        ),
-    ] {
-        let measure = async |side: &mut Side| {
-            let Side::Node(build) = side else {
-                return None;
-            };
-            let node = build.clone().kafka(kafka).start().await;
-            let client = node.client();
-            for topic in written_before {
-                let path = format!("/api/topics/{topic}/produce");
-                client
-                    .call(Method::POST, &path, &to_each_partition)
-                    .await
-                    .expect(200);
-            }
-            let result = load.write(&client, Some(node.pid()), seconds).await;
-            // Seconds for a million records are microseconds for one.
-            Some(result.cpu_seconds_per_million)
-        };
-        comparison.add_row(case, measure).await;
-    }
-    others.delete(kafka).await?;
-    load.delete(kafka).await
 }

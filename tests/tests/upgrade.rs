@@ -13,9 +13,9 @@ use sluice_tests::{ApiClient, EventReader, TestKafka, TestNodeBuilder, TestQueue
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
-const RELEASE_0_5_0: &str = "a8852b98";
-const RELEASE_0_4_0: &str = "34ba5cc4";
-const RELEASE_0_3_0: &str = "f380987b";
+// There is one archive for each version of the stored format.
+const RELEASE_0_6_0: &str = "2d71cf65";
+const FORMAT_VERSION_2: &str = "f380987b";
 const RELEASE_0_1_0: &str = "5a7e12ad";
 const BEFORE_0_1_0: &str = "64ec0c12";
 
@@ -124,20 +124,14 @@ async fn clients_continue(state: &GoldenState, volume: &Path) -> Option<u16> {
 }
 
 #[tokio::test]
-async fn all_that_0_5_0_has_stored_opens_in_place() {
-    let state = GoldenState::unpack(RELEASE_0_5_0);
+async fn all_that_0_6_0_has_stored_opens_in_place() {
+    let state = GoldenState::unpack(RELEASE_0_6_0);
     assert_eq!(clients_continue(&state, &state.volume()).await, Some(200));
 }
 
 #[tokio::test]
-async fn all_that_0_4_0_has_stored_opens_in_place() {
-    let state = GoldenState::unpack(RELEASE_0_4_0);
-    assert_eq!(clients_continue(&state, &state.volume()).await, Some(200));
-}
-
-#[tokio::test]
-async fn all_that_0_3_0_has_stored_opens_in_place() {
-    let state = GoldenState::unpack(RELEASE_0_3_0);
+async fn all_that_was_stored_in_format_version_2_opens_in_place() {
+    let state = GoldenState::unpack(FORMAT_VERSION_2);
     assert_eq!(clients_continue(&state, &state.volume()).await, Some(200));
 }
 

@@ -187,6 +187,17 @@ impl Caller {
         self.identity().is_some_and(|it| it.login_user.is_some())
     }
 
+    /// Returns this login with a Kafka user that has no credentials, so that whatever it asks of Kafka
+    /// fails. It is then neither served as the node, nor by clients that other requests have opened.
+    #[must_use]
+    pub fn without_kafka_credentials(mut self) -> Self {
+        if let Some(restricted) = &mut self.restricted {
+            // No login can have an empty name.
+            restricted.identity.login_user = Some(KafkaUserName::of_login(""));
+        }
+        self
+    }
+
     /// Returns whether the caller has a Kafka login, and no role says which topics and groups it may use.
     pub fn is_left_to_acls(&self) -> bool {
         self.identity().is_some_and(|it| it.is_left_to_acls)

@@ -143,6 +143,15 @@ mod tests {
     }
 
     #[test]
+    fn a_login_without_its_credentials_is_neither_its_user_nor_the_node() {
+        let caller = alice(&Rules::of_kafka_logins()).unwrap();
+        let without = caller.clone().without_kafka_credentials();
+        assert_eq!(without.principal(), caller.principal());
+        let user = without.kafka_identity().user.unwrap();
+        assert!(user.is_login() && Some(&user) != caller.kafka_user());
+    }
+
+    #[test]
     fn roles_limit_a_login_only_in_what_they_name() {
         let [orders, cards] = ["orders", "cards"].map(|it| it.parse::<TopicName>().unwrap());
         for (role, expected) in [

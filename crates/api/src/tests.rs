@@ -184,7 +184,7 @@ fn only_routes_that_end_work_are_exempt_from_refusals() {
 fn every_call_between_nodes_has_its_own_name() {
     let mut names = std::collections::HashSet::new();
     for route in PEER_ROUTES.concat() {
-        assert!(names.insert(route.name), "{}", route.name);
+        assert!(names.insert((route.lane(), route.name)), "{}", route.name);
     }
 }
 

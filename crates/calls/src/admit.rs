@@ -1,6 +1,8 @@
 //! Every request passes [`admit`] before it has an effect, whether it comes from a client or from
 //! another node. With one step for both ports, an owner cannot forget a check of the entry node.
 
+use std::ops::Deref;
+
 use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::Admin;
@@ -9,7 +11,22 @@ use sluice_types::{ConsumerId, Limit};
 
 use crate::overload::Gate;
 use crate::problem::{Problem, invalid_field};
-use crate::{Addressed, Call, Effect, LocalNode, Recipient, RequestTimes, ServedCall, Work};
+use crate::{
+    Addressed, Call, Effect, LocalNode, OwnerCall, Recipient, RequestTimes, ServedCall, WhenBusy,
+    Work,
+};
+
+/// A call that this node has admitted. It cannot be changed, because its rights were checked for
+/// these arguments.
+pub struct Admitted<C: OwnerCall>(Addressed<C>);
+
+impl<C: OwnerCall> Deref for Admitted<C> {
+    type Target = Addressed<C>;
+
+    fn deref(&self) -> &Addressed<C> {
+        &self.0
+    }
+}
 
 /// What only the port of a request knows and records. The defaults are those for another node's call.
 pub trait Requester {
@@ -79,9 +96,9 @@ pub async fn admit_call<C: ServedCall>(
     requester: &dyn Requester,
     gate: &mut Gate,
     call: &mut Call<'_>,
-    addressed: &mut Addressed<C>,
-) -> Result<(), Problem> {
-    let Addressed { to, arguments } = addressed;
+    mut addressed: Addressed<C>,
+) -> Result<Admitted<C>, Problem> {
+    let Addressed { to, arguments } = &mut addressed;
     if let Some(id) = to.consumer_id() {
         requester.note_session(id);
     }
@@ -102,7 +119,31 @@ pub async fn admit_call<C: ServedCall>(
         require_group_acl(&applicant, GroupAcl::Read).await?;
     }
     call.routed.refusal = refusal.or(call.routed.refusal);
-    Ok(())
+    Ok(Admitted(addressed))
+}
+
+/// Admits a call of a request that has had its turn. Its rights are checked like those of any call, but
+/// it neither waits nor is refused because the node is busy, and it keeps its time limits.
+///
+/// # Errors
+/// If the caller may not make the call.
+pub async fn admit_further_call<C: ServedCall>(
+    node: &LocalNode,
+    call: &mut Call<'_>,
+    addressed: Addressed<C>,
+) -> Result<Admitted<C>, Problem> {
+    let times = call.times;
+    let mut gate = Gate::new(WhenBusy::Serve);
+    let admitted = admit_call(node, &AdmittedRequest, &mut gate, call, addressed).await;
+    call.times = times;
+    admitted
+}
+
+/// A request that has been admitted. Its log lines already say what it is about.
+struct AdmittedRequest;
+
+impl Requester for AdmittedRequest {
+    fn note_session(&self, _: &ConsumerId) {}
 }
 
 /// Hides the topics in which Sluice keeps its own data, whatever the access rules allow.

@@ -22,9 +22,6 @@ pub trait OwnerCall: Serialize + DeserializeOwned + 'static {
     const NAME: &'static str;
     const EFFECT: Effect;
     const WHEN_BUSY: WhenBusy = WhenBusy::Refuse(Activity::Other);
-    /// Whether the owner looks the caller up, and gets its Kafka login. Otherwise a forwarded call runs
-    /// with the rights of the node.
-    const NEEDS_CALLER: bool = !<Self::To>::IS_ADMITTED_ONCE;
 
     type To: Recipient;
     type Output: Serialize + DeserializeOwned;
@@ -56,8 +53,8 @@ pub trait OwnerCall: Serialize + DeserializeOwned + 'static {
         Ok(())
     }
 
-    /// Returns the rights that both nodes check after `resolve`. Those for the topics and the group
-    /// of an existing session are checked when it is located.
+    /// Returns the rights that both nodes check after `resolve`. Those for an existing session, and for
+    /// the queue of a command, are checked when it is located.
     fn required_rights<'a>(&'a self, _to: &'a Self::To) -> RequiredRights<'a> {
         RequiredRights::default()
     }
@@ -94,9 +91,8 @@ pub trait Recipient: Serialize + DeserializeOwned {
     const ANY_NODE_CAN_SERVE: bool = false;
     /// Whether operators see its calls among the requests of a session's clients.
     const COUNTS_REQUESTS: bool = false;
-    /// Whether only the entry node admits its calls. The owner then refuses none because it is
-    /// busy, and knows the caller only if a call [needs it](OwnerCall::NEEDS_CALLER). Their handlers
-    /// check the rights, so such a call has no `resolve` and no `required_rights`.
+    /// Whether only the entry node can refuse its calls because it is busy. They are steps of a
+    /// request that has had its turn there, or acknowledgements: the commands to a queue.
     const IS_ADMITTED_ONCE: bool = false;
 
     /// The node that its calls use: [`Services`], except in the simulation of a cluster.

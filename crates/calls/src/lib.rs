@@ -10,7 +10,7 @@
 //!           ├─▶ here: the call runs                             └─▶ here: the call runs
 //!           └─▶ elsewhere: peer/client.rs ══════════════▶
 //! ```
-//! Only the entry node checks the rights for a queue's command (`Recipient::IS_ADMITTED_ONCE`).
+//! [`LocalNode::send`] takes only an [`Admitted`] call, which only `admit.rs` can create.
 //! `call.rs` is what a call declares, and `context.rs` who makes it and until when (`times.rs`).
 //! Every step fails with a [`Problem`](problem::Problem), which also travels between nodes.
 
@@ -33,7 +33,7 @@ mod route;
 pub mod span;
 mod times;
 
-pub use admit::{Applicant, Requester, admit, admit_call};
+pub use admit::{Admitted, Applicant, Requester, admit, admit_call, admit_further_call};
 pub use call::{Addressed, Effect, Here, NodeOf, OwnerCall, Recipient, ServedCall, WhenBusy, Work};
 pub use context::{AttachedRecords, Call};
 pub use node::LocalNode;

@@ -13,7 +13,7 @@ use crate::memory::RequestMemory;
 use crate::overload::Windows;
 use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, PeerResolver, credentials};
 use crate::problem::{Code, Problem};
-use crate::{Addressed, Call, Recipient, ServedCall, route};
+use crate::{Admitted, Call, Recipient, ServedCall, route};
 
 /// The largest body of a produce request whose caller may write to no topic. The request is refused
 /// anyway, but the error names the topic, which can be in the body.
@@ -71,17 +71,10 @@ impl LocalNode {
     pub async fn send<C: ServedCall>(
         &self,
         call: &mut Call<'_>,
-        addressed: &Addressed<C>,
+        admitted: &Admitted<C>,
     ) -> Result<C::Output, Problem> {
-        let mut result = route(
-            &self.ownership,
-            &self.peers,
-            &self.services,
-            call,
-            addressed,
-        )
-        .await;
-        let Some(id) = addressed.to.consumer_id() else {
+        let mut result = route(&self.ownership, &self.peers, &self.services, call, admitted).await;
+        let Some(id) = admitted.to.consumer_id() else {
             return result;
         };
         if <C::To>::COUNTS_REQUESTS && call.routed.served_by == Some(ServedBy::ThisNode) {

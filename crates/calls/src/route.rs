@@ -49,7 +49,8 @@ use crate::problem::{
 };
 use crate::{Addressed, Call, Effect, Here, NodeOf, OwnerCall, Recipient};
 
-/// Serves a call on the node that has its recipient.
+/// Serves a call on the node that has its recipient. It is public for the simulation of a cluster,
+/// whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use [`send`](crate::LocalNode::send).
 ///
 /// # Errors
 /// That of the last attempt, also from another node. But if this attempt has not applied the call,

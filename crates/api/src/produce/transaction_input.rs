@@ -17,7 +17,6 @@ use crate::prelude::*;
 /// How the records of a transaction are written.
 #[derive(Clone, Serialize, Deserialize)]
 struct WriteSettings {
-    /// Version 0.1.0 refuses a call without it: see [`TransactionRecords::name_key_format`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_format: Option<Format>,
     value_format: Format,
@@ -107,22 +106,6 @@ impl TransactionRecords {
         };
         *self = parse_body(attached.json.clone(), &attached.buffered_bytes, split).await?;
         Ok(())
-    }
-
-    /// Chooses a format of keys for an owner that runs version 0.1.0, which has no format for text
-    /// and other JSON together. With both kinds of keys, it stores all as JSON, as it does for its
-    /// own clients. Returns `false` if the request has a format already.
-    pub(super) fn name_key_format(&mut self) -> bool {
-        let records = self.request.topics.iter().flat_map(|topic| &topic.records);
-        let mut keys = records.filter_map(|record| record.key.as_ref());
-        let format = if keys.all(|key| key.starts_with(b"\"")) {
-            Format::String
-        } else {
-            Format::Json
-        };
-        let had_none = self.settings.key_format.is_none();
-        self.settings.key_format.get_or_insert(format);
-        had_none
     }
 
     pub(super) fn required_rights(&self) -> RequiredRights<'_> {
@@ -226,35 +209,4 @@ fn group_by_topic(
     }
     let request = Arc::new(TransactionRequest { topics, order });
     TransactionRecords { settings, request }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_owner_of_version_0_1_0_gets_the_format_that_stores_the_most_keys_as_we_do() {
-        for (second_key, expected) in [(json!("b"), "string"), (json!(7), "json")] {
-            let keys = [json!("a"), Value::Null, second_key];
-            let records = keys.map(|key| json!({"topic": "t", "key": key, "value": 1}));
-            let body = json!({"records": records}).to_string().into();
-            let mut errors = FieldErrors::default();
-            let parsed = parse_as(ATTACHED_SHAPE, &body, 10, &mut errors).unwrap();
-            let settings = WriteSettings {
-                key_format: None,
-                value_format: Format::Json,
-                key_schema: SchemaChoice::default(),
-                value_schema: SchemaChoice::default(),
-                compression: Compression::None,
-            };
-            let mut records = group_by_topic(parsed, settings, &mut errors);
-            assert_eq!(json!(records)["settings"].get("key_format"), None);
-            assert!(records.name_key_format());
-            assert_eq!(json!(records)["settings"]["key_format"], expected);
-            assert!(
-                !records.name_key_format(),
-                "a call must be repeated only once"
-            );
-        }
-    }
 }

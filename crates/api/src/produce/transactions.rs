@@ -5,7 +5,6 @@ use sluice_api_types::transactions::{
     ApiTransaction, ApiWriteAndCommit, ApiWriterName, CursorField, TransactionQuery,
     TransactionResponse, WriterFields, WriterResponse,
 };
-use sluice_calls::ServedCall;
 use sluice_calls::problem::produced_record;
 use sluice_cluster::sessions::SessionLeft;
 use sluice_http::openapi::fields_absent;
@@ -152,30 +151,7 @@ async fn write(request: &mut RequestContext) -> Result<Reply, Problem> {
     let to = WriterNode::of(writer.as_ref());
     let writer = writer.zip(sequence);
     let write = Write { records, writer };
-    call_with_records(request, to, write, |write| &mut write.records).await
-}
-
-/// Has the owner run a call with records. If it runs version 0.1.0 and refuses the call, which
-/// changes nothing, the call is sent again in the form that it knows.
-async fn call_with_records<C>(
-    request: &mut RequestContext,
-    to: C::To,
-    arguments: C,
-    records_of: fn(&mut C) -> &mut TransactionRecords,
-) -> Result<Reply, Problem>
-where
-    C: ServedCall<Output = Payload>,
-{
-    let mut addressed = request.admit_call(to, arguments).await?;
-    let mut call = request.call();
-    loop {
-        match request.send(&mut call, &addressed).await {
-            Err(problem)
-                if problem.code == Code::RouteNotFound
-                    && records_of(&mut addressed.arguments).name_key_format() => {}
-            result => return Ok(result?.into()),
-        }
-    }
+    Ok(request.call_owner(to, write).await?.into())
 }
 
 impl OwnerCall for Write {
@@ -246,7 +222,7 @@ async fn write_and_commit(request: &mut RequestContext) -> Result<Reply, Problem
     let (records, CursorField { cursor }) =
         TransactionRecords::parse(request, shape, |_| {}).await?;
     let write = WriteAndCommitInput { cursor, records };
-    call_with_records(request, to, write, |write| &mut write.records).await
+    Ok(request.call_owner(to, write).await?.into())
 }
 
 impl OwnerCall for WriteAndCommitInput {

@@ -5,7 +5,7 @@ use sluice_api_types::queues::{CancelRequest, CancelResult};
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
 
-use super::command::{ToQueue, bulk_effect, run_authorized};
+use super::command::{ToQueue, WorkersOrManagers, bulk_effect, run_authorized};
 use super::selector::{
     caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, preview_bound,
     take_selector,
@@ -58,7 +58,7 @@ impl Input for CancelInput {
                 "must be waiting, delayed or retrying",
             ));
         }
-        if selector.job.is_none() && selector.key.is_none() {
+        if is_for_managers(&selector) {
             queue.access = QueueAccess::Manage;
         }
         let bulk = BulkRequest {
@@ -75,6 +75,11 @@ impl Input for CancelInput {
     }
 }
 
+/// Returns whether a selection goes beyond what workers may cancel: one position, or one key.
+fn is_for_managers(selector: &Selector) -> bool {
+    selector.job.is_none() && selector.key.is_none()
+}
+
 async fn cancel(
     request: &RequestContext,
     CancelInput { queue, bulk }: CancelInput,
@@ -84,7 +89,7 @@ async fn cancel(
     // Applications cancel many single jobs. The audit log only sums these requests, and few become events.
     let is_repair = request.port() == PortKind::Admin
         || bulk.bound.is_some()
-        || (bulk.selector.job.is_none() && bulk.selector.key.is_none());
+        || is_for_managers(&bulk.selector);
     if is_repair {
         request.note_selection(|| for_audit(&bulk.selector, is_preview));
     }
@@ -136,10 +141,10 @@ impl OwnerCall for Cancel {
     const NAME: &'static str = "queue/cancel";
     const EFFECT: Effect = Effect::WriteOnce;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = Cancelled;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self(position) = self.clone();
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.cancel(&position).await }).await
@@ -153,16 +158,28 @@ pub(super) struct CancelSelected(BulkRequest);
 impl OwnerCall for CancelSelected {
     const NAME: &'static str = "queue/cancel-selected";
     const EFFECT: Effect = Effect::WriteOnce;
-    const NEEDS_CALLER: bool = true;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = CancelledMessages;
 
     fn effect(&self) -> Effect {
         bulk_effect(&self.0)
     }
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn resolve(
+        &mut self,
+        to: &mut Self::To,
+        _: &Services,
+        call: &Call<'_>,
+    ) -> Result<(), Problem> {
+        if is_for_managers(&self.0.selector) {
+            let required = QueueAccess::Manage.rights(&to.address.name, []);
+            call.caller().check(&required)?;
+        }
+        Ok(())
+    }
+
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self(mut request) = self.clone();
         request.selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();

@@ -1,34 +1,92 @@
 //! A command is a call to the owner of a queue. Each stands beside its handler; this is what they share.
 //!
-//! The entry node checks the rights for the queue's topics. The owner checks only that the queue has
-//! gained none since.
+//! Its recipient says who may send it, and both the entry node and the owner check that with their
+//! access rules. Kafka's ACLs are the same for both, so only the entry node asks for them. The owner
+//! checks that the queue has gained no topic since.
 
 use std::collections::BTreeSet;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
-use sluice_calls::Addressed;
+use sluice_access_rules::Caller;
 use sluice_calls::problem::timed_out;
-use sluice_cluster::queues::{self, KnownQueue, QueueAddress, RunningQueue};
+use sluice_cluster::queues::{self, KnownQueue, QueueAccess, QueueAddress, RunningQueue};
 use sluice_queues::{BulkRequest, Error as QueueError};
 use tokio::time::timeout_at;
 
 use crate::prelude::*;
 
-/// The queue of a command.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ToQueue(pub(super) QueueAddress);
+/// Who may send a command.
+pub(super) trait Senders {
+    /// Returns the access to the queue that this caller needs.
+    fn access(name: &QueueName, caller: &Caller) -> QueueAccess;
+}
 
-impl ToQueue {
+pub(super) struct Viewers;
+
+impl Senders for Viewers {
+    fn access(_: &QueueName, _: &Caller) -> QueueAccess {
+        QueueAccess::View
+    }
+}
+
+pub(super) struct Workers;
+
+impl Senders for Workers {
+    fn access(_: &QueueName, _: &Caller) -> QueueAccess {
+        QueueAccess::Work
+    }
+}
+
+pub(super) struct Managers;
+
+impl Senders for Managers {
+    fn access(_: &QueueName, _: &Caller) -> QueueAccess {
+        QueueAccess::Manage
+    }
+}
+
+pub(super) struct WorkersOrManagers;
+
+impl Senders for WorkersOrManagers {
+    fn access(name: &QueueName, caller: &Caller) -> QueueAccess {
+        if caller.has_rights(&QueueAccess::Manage.rights(name, [])) {
+            QueueAccess::Manage
+        } else {
+            QueueAccess::Work
+        }
+    }
+}
+
+/// The queue of a command that `S` may send.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent, bound = "")]
+pub(super) struct ToQueue<S> {
+    pub(super) address: QueueAddress,
+    #[serde(skip)]
+    senders: PhantomData<S>,
+}
+
+impl<S> ToQueue<S> {
     /// Addresses a queue for whose topics, as they are in `known`, the caller has the rights.
     pub(super) fn new(name: &QueueName, known: &KnownQueue) -> Self {
-        Self(QueueAddress {
+        Self::from(QueueAddress {
             name: name.clone(),
             revision: known.revision,
         })
     }
 }
 
-impl Recipient for ToQueue {
+impl<S> From<QueueAddress> for ToQueue<S> {
+    fn from(address: QueueAddress) -> Self {
+        Self {
+            address,
+            senders: PhantomData,
+        }
+    }
+}
+
+impl<S: Senders> Recipient for ToQueue<S> {
     const IS_ADMITTED_ONCE: bool = true;
 
     type Node = Services;
@@ -39,38 +97,34 @@ impl Recipient for ToQueue {
         node: &Services,
         call: &mut Call<'_>,
     ) -> Result<Located<RunningQueue>, Problem> {
-        let QueueAddress { name, revision } = &self.0;
-        node.queues.lookup_from(name, *revision).await?;
+        let QueueAddress { name, revision } = &self.address;
+        let caller = call.caller();
+        let access = S::access(name, caller);
+        // First, so that the error for a missing right does not show the topics of the queue.
+        caller.check(&access.rights(name, []))?;
+        let known = node.queues.lookup_from(name, *revision).await?;
+        let known = known.ok_or(queues::Error::NotFound)?;
+        caller.check(&access.rights(name, &known.spec.topics))?;
         let locating = node.queues.locate(name, call.deadline(), &call.routed);
         Ok(locating.await?.ok_or(queues::Error::NotFound)?)
     }
 }
 
-/// Has the owner of a queue carry out a command of a request that has been admitted.
-pub(super) async fn send_command<C: OwnerCall<To = ToQueue>>(
-    request: &RequestContext,
-    mut call: Call<'_>,
-    to: ToQueue,
-    arguments: C,
-) -> Result<C::Output, Problem> {
-    request.send(&mut call, &Addressed { to, arguments }).await
-}
-
 /// Runs a command for which the caller must have the rights for all topics that the queue has
 /// meanwhile.
 pub(super) async fn run_authorized<T: Send + 'static>(
-    here: &Here<'_, ToQueue>,
+    here: &Here<'_, ToQueue<impl Senders>>,
     command: impl Future<Output = Result<T, QueueError>> + Send + 'static,
 ) -> Result<T, Problem> {
     let revisions = Arc::clone(&here.target.revisions);
-    let revision = here.to.0.revision;
+    let revision = here.to.address.revision;
     let authorized = async move { revisions.run_authorized(revision, command).await };
     run_on_queue_thread(here, authorized).await
 }
 
 /// No command of the admin port may lock the queue on its own thread, which the probes share.
 pub(super) async fn run_on_queue_thread<T: Send + 'static>(
-    here: &Here<'_, ToQueue>,
+    here: &Here<'_, ToQueue<impl Senders>>,
     command: impl Future<Output = Result<T, QueueError>> + Send + 'static,
 ) -> Result<T, Problem> {
     let running = async {
@@ -82,7 +136,7 @@ pub(super) async fn run_on_queue_thread<T: Send + 'static>(
 
 /// Runs a command on the thread of its call, until the call's deadline.
 pub(super) async fn run_inline<T>(
-    here: &Here<'_, ToQueue>,
+    here: &Here<'_, ToQueue<impl Senders>>,
     command: impl Future<Output = Result<T, QueueError>>,
 ) -> Result<T, Problem> {
     let finished = timeout_at(here.call.deadline().instant(), command).await;
@@ -105,10 +159,10 @@ impl OwnerCall for ListRemovedTopics {
     const NAME: &'static str = "queue/removed-topics";
     const EFFECT: Effect = Effect::Read;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = BTreeSet<TopicName>;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { Ok(queue.removed_topics().await) }).await
     }

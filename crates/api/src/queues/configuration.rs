@@ -10,7 +10,7 @@ use sluice_api_types::queues::{
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
 use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 
-use super::command::{ToQueue, run_on_queue_thread, send_command};
+use super::command::{Managers, ToQueue, run_on_queue_thread};
 use super::description::{describe_queue, queue_description};
 use super::push::{self, ApiPush, push_description};
 use super::start;
@@ -257,7 +257,8 @@ async fn wait_until_started(
     known: &KnownQueue,
 ) -> Result<(), Problem> {
     // After a recovery, the owner fails until its next attempt to open the queue.
-    while send_command(request, request.call(), ToQueue::new(name, known), Start)
+    while request
+        .call_further(request.call(), ToQueue::new(name, known), Start)
         .await
         .is_err()
     {
@@ -338,10 +339,10 @@ impl OwnerCall for Start {
     const NAME: &'static str = "queue/start";
     const EFFECT: Effect = Effect::Write;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = ();
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         run_on_queue_thread(&here, async move { queue.wait_until_started().await }).await
     }

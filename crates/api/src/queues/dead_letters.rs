@@ -8,7 +8,7 @@ use sluice_api_types::queues::{
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenDeadLetters};
 
-use super::command::{ToQueue, bulk_effect, run_authorized};
+use super::command::{Managers, ToQueue, WorkersOrManagers, bulk_effect, run_authorized};
 use super::selector::{
     caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, key_base64,
     page_request, take_selector,
@@ -249,12 +249,11 @@ pub(super) struct ListDeadLetters {
 impl OwnerCall for ListDeadLetters {
     const NAME: &'static str = "queue/dead-letters";
     const EFFECT: Effect = Effect::Read;
-    const NEEDS_CALLER: bool = true;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = ResultPage<sluice_queues::DeadLetter>;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self { mut selector, page } = self.clone();
         selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
@@ -276,12 +275,11 @@ pub(super) struct CountDeadLetters {
 impl OwnerCall for CountDeadLetters {
     const NAME: &'static str = "queue/count-dead-letters";
     const EFFECT: Effect = Effect::Read;
-    const NEEDS_CALLER: bool = true;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = ReasonCounts;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self { mut selector, page } = self.clone();
         selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
@@ -303,16 +301,15 @@ pub(super) struct TakeDeadLetters {
 impl OwnerCall for TakeDeadLetters {
     const NAME: &'static str = "queue/take-dead-letters";
     const EFFECT: Effect = Effect::WriteOnce;
-    const NEEDS_CALLER: bool = true;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = TakenDeadLetters;
 
     fn effect(&self) -> Effect {
         bulk_effect(&self.request)
     }
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self {
             mut request,
             action,

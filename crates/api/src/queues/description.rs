@@ -11,7 +11,7 @@ use sluice_queues::QueueStatus;
 use sluice_types::{DeliveryRate, QueueSpec};
 
 use super::RequestedQueue;
-use super::command::{ToQueue, run_on_queue_thread, send_command};
+use super::command::{ToQueue, Viewers, run_on_queue_thread};
 use super::push::{ask_pushers, push_description};
 use crate::prelude::*;
 use sluice_cluster::peers::Peers;
@@ -78,7 +78,10 @@ pub(super) async fn describe_queue(
         .times
         .of_part(call.times.step_deadline(RequestStep::ReadQueueDepth));
     let status = async {
-        match send_command(request, call, ToQueue::new(name, known), Describe).await {
+        match request
+            .call_further(call, ToQueue::new(name, known), Describe)
+            .await
+        {
             Ok(status) => Some(state.queues.without_short_stall(status)),
             Err(_) => status_with_error(state, name).await,
         }
@@ -142,10 +145,10 @@ impl OwnerCall for Describe {
     const NAME: &'static str = "queue/describe";
     const EFFECT: Effect = Effect::Read;
 
-    type To = ToQueue;
+    type To = ToQueue<Viewers>;
     type Output = QueueStatus;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         let end = Deadline::after(here.call.deadline().remaining() / 4 * 3).instant();
         let describing = async move {

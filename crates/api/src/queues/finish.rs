@@ -8,12 +8,11 @@ use sluice_api_types::queues::{
     Delay, Delays, ExtendRequest, MAX_RECEIPTS, Reason, Reasons, ReceiptResultsResponse,
     ReceiptsRequest, RejectRequest, ReleaseRequest,
 };
-use sluice_cluster::peers::PeerCall;
-use sluice_cluster::queues::{self, Actions, FinishQuery, QueueAddress};
+use sluice_cluster::queues::{self, Actions, QueueAddress};
 use sluice_queues::{Action, Outcome, Receipt};
 
 use super::RequestedQueue;
-use super::command::{ToQueue, run_inline, send_command};
+use super::command::{ToQueue, Workers, run_inline};
 use crate::prelude::*;
 
 /// The body of a request that finishes messages.
@@ -220,14 +219,19 @@ impl<Body: FinishBody> Input for Finish<Body> {
 /// What happens to a single message is in the response, and is not an error of the request.
 async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<Reply, Problem> {
     let count = input.receipts.len();
-    let to = ToQueue(QueueAddress::of_any_revision(&input.queue.name));
+    let to = ToQueue::from(QueueAddress::of_any_revision(&input.queue.name));
     let command = FinishMessages(queues::Finish(input.receipts, input.actions.clone()));
     let results = match check_acls(request, &input.queue).await {
-        Ok(()) => send_command(request, request.call(), to, command).await,
-        Err(denied) if denied.code == Code::KafkaAccessDenied => return Err(denied),
+        Ok(()) => request.call_further(request.call(), to, command).await,
         Err(problem) => Err(problem),
     };
-    let results = results.unwrap_or_else(|problem| vec![outcome_after(&problem); count]);
+    let results = match results {
+        Ok(results) => results,
+        Err(denied) if matches!(denied.code, Code::AccessDenied | Code::KafkaAccessDenied) => {
+            return Err(denied);
+        }
+        Err(problem) => vec![outcome_after(&problem); count],
+    };
     input
         .actions
         .count_outcomes(&request.state().queues, &results);
@@ -264,11 +268,11 @@ pub(super) fn outcome_after(problem: &Problem) -> Outcome {
 pub(super) struct FinishMessages(queues::Finish);
 
 impl OwnerCall for FinishMessages {
-    const NAME: &'static str = <FinishQuery as PeerCall>::NAME;
+    const NAME: &'static str = "queue/finish";
     const EFFECT: Effect = Effect::WriteOnce;
     const WHEN_BUSY: WhenBusy = WhenBusy::Acknowledge;
 
-    type To = ToQueue;
+    type To = ToQueue<Workers>;
     type Output = Vec<Outcome>;
 
     /// An acknowledgement can be repeated: if it had its effect, the outcome is final.
@@ -280,7 +284,7 @@ impl OwnerCall for FinishMessages {
     }
 
     /// It locks the queue on the thread of its request, which saves two changes of thread.
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Vec<Outcome>, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Vec<Outcome>, Problem> {
         run_inline(&here, self.0.apply(&here.target.queue)).await
     }
 }

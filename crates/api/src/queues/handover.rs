@@ -4,7 +4,7 @@ use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::HandoverResult;
 use sluice_queues::HandoverState;
 
-use super::command::{ToQueue, run_authorized, send_command};
+use super::command::{Managers, ToQueue, run_authorized};
 use super::{MANAGE_ERRORS, ManagedQueue, note_change};
 use crate::prelude::*;
 use sluice_cluster::queues::{self, KnownQueue};
@@ -81,13 +81,9 @@ async fn try_handover(
     known: &KnownQueue,
 ) -> Result<Option<HandoverState>, Problem> {
     let queues = &request.state().queues;
-    let state = send_command(
-        request,
-        request.call(),
-        ToQueue::new(name, known),
-        FinishGaps,
-    )
-    .await?;
+    let state = request
+        .call_further(request.call(), ToQueue::new(name, known), FinishGaps)
+        .await?;
     if let HandoverState::Waiting(_) = state {
         return Ok(Some(state));
     }
@@ -104,12 +100,8 @@ async fn try_handover(
         tracing::warn!(%error, queue = %name, "a queue may stay paused after a failed handover");
         outcome_unknown()
     };
-    let committing = send_command(
-        request,
-        request.call(),
-        ToQueue::new(name, &paused),
-        CommitHandover,
-    );
+    let committing =
+        request.call_further(request.call(), ToQueue::new(name, &paused), CommitHandover);
     match committing.await {
         Ok(ready @ HandoverState::Ready(_)) => {
             let deleting = queues.delete(name, &paused);
@@ -142,10 +134,10 @@ impl OwnerCall for FinishGaps {
     const NAME: &'static str = "queue/finish-gaps";
     const EFFECT: Effect = Effect::Write;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = HandoverState;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let end = end_of_step(here.call.deadline());
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.finish_gaps(end).await }).await
@@ -160,10 +152,10 @@ impl OwnerCall for CommitHandover {
     const NAME: &'static str = "queue/commit-handover";
     const EFFECT: Effect = Effect::Write;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = HandoverState;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let end = end_of_step(here.call.deadline());
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.commit_handover(end).await }).await

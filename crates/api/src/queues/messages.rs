@@ -10,7 +10,7 @@ use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder};
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use tokio::time::timeout_at;
 
-use super::command::{ToQueue, run_authorized};
+use super::command::{Managers, ToQueue, WorkersOrManagers, run_authorized};
 use super::selector::{
     caller_schemas, check_selector, job_position, key_base64, page_request, take_selector,
 };
@@ -283,12 +283,11 @@ pub(super) struct FindMessages {
 impl OwnerCall for FindMessages {
     const NAME: &'static str = "queue/messages";
     const EFFECT: Effect = Effect::Read;
-    const NEEDS_CALLER: bool = true;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = ResultPage<InspectedMessage>;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self { mut selector, page } = self.clone();
         selector.schemas = caller_schemas(&here);
         let queue = here.target.queue.clone();
@@ -311,10 +310,10 @@ impl OwnerCall for Intervene {
     const NAME: &'static str = "queue/intervene";
     const EFFECT: Effect = Effect::WriteOnce;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = sluice_queues::ActionResult;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let it = self.clone();
         let queue = here.target.queue.clone();
         run_authorized(&here, async move {

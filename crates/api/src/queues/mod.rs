@@ -50,11 +50,11 @@ use std::collections::BTreeSet;
 
 use sluice_api_types::admin::EventKind;
 use sluice_cluster::ClockQuery;
-use sluice_cluster::queues::{CapacityQuery, KnownQueue, QueueAccess, StatusQuery};
+use sluice_cluster::queues::{CapacityQuery, FinishQuery, KnownQueue, QueueAccess, StatusQuery};
 use sluice_types::QueueSpec;
 use tracing::Span;
 
-use self::command::{ListRemovedTopics, ToQueue, send_command};
+use self::command::{ListRemovedTopics, Senders, ToQueue, WorkersOrManagers};
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
@@ -119,6 +119,9 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     query_route!(ClockQuery, |_, _| ClockQuery::respond()),
     query_route!(workers::WorkersQuery, workers::node_workers),
     query_route!(sluice_push::PushQuery, push::node_pushers),
+    PeerRoute::acknowledgement::<FinishQuery>(|state, call| {
+        Box::pin(call.serve_waiting_query(state, push::finish_pushed))
+    }),
     PeerRoute::query::<sluice_push::RelayedPushQuery>(|state, call| {
         Box::pin(call.serve_waiting_query(state, push::relay_query))
     }),
@@ -228,12 +231,7 @@ impl RequestedQueue {
     /// Returns the queue of a request that its workers and its managers may both send.
     fn for_worker_or_manager(request: &RequestContext) -> Result<Self, Problem> {
         let name = queue_in_path(request)?;
-        let managing = QueueAccess::Manage.rights(&name, []);
-        if request.caller().has_rights(&managing) {
-            Self::with_access(request, QueueAccess::Manage)
-        } else {
-            Self::of(request)
-        }
+        Self::with_access(request, WorkersOrManagers::access(&name, request.caller()))
     }
 
     /// Reads the name of the queue from the path, and looks it up.
@@ -262,7 +260,7 @@ impl RequestedQueue {
     }
 
     /// Checks the request like [`find`](Self::find), and has the owner carry out a command.
-    async fn at_owner<C: OwnerCall<To = ToQueue>>(
+    async fn at_owner<S: Senders, C: OwnerCall<To = ToQueue<S>>>(
         &self,
         request: &RequestContext,
         command: C,
@@ -272,7 +270,7 @@ impl RequestedQueue {
     }
 
     /// Does the same for a command that also acts on the messages of topics that were taken out.
-    async fn on_whole_queue<C: OwnerCall<To = ToQueue>>(
+    async fn on_whole_queue<S: Senders, C: OwnerCall<To = ToQueue<S>>>(
         &self,
         request: &RequestContext,
         command: C,
@@ -282,14 +280,14 @@ impl RequestedQueue {
         self.send_command(request, &known, command).await
     }
 
-    async fn send_command<C: OwnerCall<To = ToQueue>>(
+    async fn send_command<S: Senders, C: OwnerCall<To = ToQueue<S>>>(
         &self,
         request: &RequestContext,
         known: &KnownQueue,
         command: C,
     ) -> Result<C::Output, Problem> {
         let to = ToQueue::new(&self.name, known);
-        send_command(request, request.call(), to, command).await
+        request.call_further(request.call(), to, command).await
     }
 
     /// Checks the rights for the topics that were taken out of the queue, and may still have messages. The

@@ -2,7 +2,7 @@
 
 use sluice_api_types::admin::EventKind;
 
-use super::command::{ToQueue, run_authorized};
+use super::command::{Managers, ToQueue, run_authorized};
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
@@ -38,10 +38,10 @@ impl OwnerCall for Purge {
     const NAME: &'static str = "queue/purge";
     const EFFECT: Effect = Effect::WriteOnce;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = ();
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.purge().await }).await
     }

@@ -5,9 +5,11 @@ use sluice_api_types::queues::{
 };
 use sluice_calls::problem::FieldError;
 use sluice_cluster::peers::Peers;
+use sluice_cluster::queues::FinishQuery;
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_push::{PushQuery, PushStatuses, RelayedPushQuery, check_target};
+use sluice_queues::Outcome;
 use sluice_types::{PushSpec, QueueSpec};
 use tokio::time::Instant;
 
@@ -132,6 +134,14 @@ pub(crate) fn push_description(
 
 pub(super) fn node_pushers(state: &AppState, query: &PushQuery) -> PushStatuses {
     state.pushers.statuses(query)
+}
+
+pub(super) async fn finish_pushed(
+    state: &AppState,
+    query: FinishQuery,
+    _: Instant,
+) -> Option<Vec<Outcome>> {
+    state.queues.finish_here(&query).await
 }
 
 pub(super) async fn relay_query(

@@ -8,7 +8,7 @@ use sluice_api_types::queues::{
 };
 use sluice_queues::{PreviewBound, ReplayId, ReplaySelection, ReplayStatus, SelectedKey};
 
-use super::command::{ToQueue, run_authorized};
+use super::command::{Managers, ToQueue, WorkersOrManagers, run_authorized};
 use super::selector::{
     check_scope, check_selector, cursor, for_audit, preview_bound, take_selector,
 };
@@ -224,10 +224,10 @@ impl OwnerCall for PreviewReplay {
     const NAME: &'static str = "queue/preview-replay";
     const EFFECT: Effect = Effect::Read;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = ReplayStatus;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let it = self.clone();
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
@@ -256,10 +256,10 @@ impl OwnerCall for StartReplay {
     const NAME: &'static str = "queue/start-replay";
     const EFFECT: Effect = Effect::Write;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = ReplayStatus;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let it = self.clone();
         let queue = here.target.queue.clone();
         let end = here.call.deadline().instant();
@@ -282,10 +282,10 @@ impl OwnerCall for ListReplays {
     const NAME: &'static str = "queue/replays";
     const EFFECT: Effect = Effect::Read;
 
-    type To = ToQueue;
+    type To = ToQueue<WorkersOrManagers>;
     type Output = Vec<ReplayStatus>;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { Ok(queue.replays()) }).await
     }
@@ -298,10 +298,10 @@ impl OwnerCall for StopReplay {
     const NAME: &'static str = "queue/stop-replay";
     const EFFECT: Effect = Effect::Write;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = ReplayStatus;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let Self(id) = self.clone();
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.stop_replay(&id).await }).await

@@ -3,7 +3,7 @@
 use sluice_api_types::admin::EventKind;
 use sluice_api_types::queues::RetryResult;
 
-use super::command::{ToQueue, run_authorized};
+use super::command::{Managers, ToQueue, run_authorized};
 use super::{MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
@@ -42,10 +42,10 @@ impl OwnerCall for RetryNow {
     const NAME: &'static str = "queue/retry";
     const EFFECT: Effect = Effect::WriteOnce;
 
-    type To = ToQueue;
+    type To = ToQueue<Managers>;
     type Output = u64;
 
-    async fn run(&self, here: Here<'_, ToQueue>) -> Result<Self::Output, Problem> {
+    async fn run(&self, here: Here<'_, Self::To>) -> Result<Self::Output, Problem> {
         let queue = here.target.queue.clone();
         run_authorized(&here, async move { queue.retry_now().await }).await
     }

@@ -11,7 +11,7 @@ use sluice_queues::{
     Selector, ShownKey,
 };
 
-use super::command::ToQueue;
+use super::command::{Senders, ToQueue};
 use crate::prelude::*;
 
 const POSITION_FIELDS: [&str; 3] = ["topic", "partition", "offset"];
@@ -63,9 +63,8 @@ macro_rules! take_selector {
 }
 pub(super) use take_selector;
 
-/// Returns the schemas with which the owner of a queue decodes keys for this caller. The call must set
-/// [`OwnerCall::NEEDS_CALLER`].
-pub(super) fn caller_schemas(here: &Here<'_, ToQueue>) -> CallerSchemas {
+/// Returns the schemas with which the owner of a queue decodes keys for this caller.
+pub(super) fn caller_schemas(here: &Here<'_, ToQueue<impl Senders>>) -> CallerSchemas {
     let rights = schema_rights(here.call.caller(), &here.node.kafka);
     CallerSchemas(Some(here.node.record_encoder.for_reader(rights)))
 }

@@ -9,7 +9,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use sluice_actors::{MinResponse, ResponseSummary, ResponseWriter, ResumeFrom, Seek, SessionError};
-use sluice_calls::Addressed;
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
 use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
@@ -268,30 +267,31 @@ async fn seek_named(request: &mut RequestContext, target: SeekTarget) -> Result<
     let to = ToInstance::in_path(request)?;
     let named = read_partitions(request).await?;
     let seek_in = |all: Partitions| SeekWhenAssigned(all.iter().map(|at| (at, target)).collect());
-    let is_for_all = named.is_empty();
-    let mut seek = request.admit_call(to, seek_in(named)).await?;
-    if is_for_all {
-        seek.arguments = seek_in(await_partitions(request).await?);
+    if named.is_empty() {
+        let subscription = request.call_owner(to, GetSubscription).await?;
+        let held = await_partitions(request, subscription["topics"] != json!([])).await?;
+        let to = ToInstance::in_path(request)?;
+        request
+            .call_further(request.call(), to, seek_in(held))
+            .await?;
+    } else {
+        request.call_owner(to, seek_in(named)).await?;
     }
-    request.send(&mut request.call(), &seek).await?;
     Ok(Reply::no_content())
 }
 
 /// Returns the partitions of the instance as soon as it has some. In a group with other members, it
 /// gets them only in the second round of the rebalance.
-async fn await_partitions(request: &mut RequestContext) -> Result<Partitions, Problem> {
-    let subscription = Addressed {
-        to: ToInstance::in_path(request)?,
-        arguments: GetSubscription,
-    };
-    let has_topics = request.send(&mut request.call(), &subscription).await?["topics"] != json!([]);
-    let assignment = Addressed {
-        to: subscription.to,
-        arguments: GetAssignment,
-    };
+async fn await_partitions(
+    request: &RequestContext,
+    has_topics: bool,
+) -> Result<Partitions, Problem> {
     let until = Deadline::after(ASSIGNMENT_TIMEOUT);
     loop {
-        let held = request.send(&mut request.call(), &assignment).await?;
+        let to = ToInstance::in_path(request)?;
+        let held = request
+            .call_further(request.call(), to, GetAssignment)
+            .await?;
         if !held.is_empty() {
             return Ok(held);
         }

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use sluice_api_types::sessions::{ConsumeRequest, ConsumeResponse};
-use sluice_calls::Addressed;
+use sluice_calls::Admitted;
 use sluice_cluster::sessions::Error;
 use sluice_formats::HeadersFormat;
 use sluice_kafka::initial_cursor;
@@ -43,7 +43,7 @@ operation! {
 }
 
 /// A poll of this API.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Consume {
     pub(super) poll: Poll,
     pub(super) max_records: NonZeroU32,
@@ -137,7 +137,7 @@ async fn consume(request: &mut RequestContext) -> Result<Reply, Problem> {
 pub(super) async fn poll_session(
     request: &RequestContext,
     mut call: Call<'_>,
-    consume: &Addressed<Consume>,
+    consume: &Admitted<Consume>,
 ) -> Result<Polled, Problem> {
     call.times.set_limit(consume.arguments.time_limit());
     if let Some(polled) = request.send(&mut call, consume).await? {

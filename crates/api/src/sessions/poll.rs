@@ -11,7 +11,7 @@ use super::ToSession;
 use crate::prelude::*;
 
 /// A request to a session for records.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Poll {
     /// How long to wait for the first record, counted from the start of the call.
     pub(crate) wait: Duration,

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use futures::{Stream, stream};
 use sluice_api_types::sessions::StreamQuery;
-use sluice_calls::Addressed;
+use sluice_calls::{Addressed, admit_further_call};
 use sluice_kafka::Cursor;
 use sluice_types::CreationStamp;
 use tokio::time::{Instant, sleep_until};
 
-use super::consume::{self, Consume, poll_session};
+use super::consume::{self, Consume, Polled, poll_session};
 use super::{SESSION_ERRORS, ToSession};
 use crate::prelude::*;
 
@@ -118,7 +118,7 @@ impl PollLoop {
             client_address: opening.client_address,
             ..Call::new(request.caller_after_wait()?, None)
         };
-        let response = poll_session(request, call, poll).await?;
+        let response = admit_and_poll(request, call, poll).await?;
         let record_count = response.payload.record_count.unwrap_or(0);
         let reply = Reply::from(response.payload);
         let Some((body, on_delivered)) = reply.into_delivery().await else {
@@ -175,6 +175,20 @@ impl PollLoop {
     }
 }
 
+/// Each poll of a stream is a call of its own, with the rights that its caller has by then.
+async fn admit_and_poll(
+    request: &RequestContext,
+    mut call: Call<'_>,
+    poll: &Addressed<Consume>,
+) -> Result<Polled, Problem> {
+    let addressed = Addressed {
+        to: ToSession(poll.to.0.clone()),
+        arguments: poll.arguments.clone(),
+    };
+    let admitted = admit_further_call(request.state(), &mut call, addressed).await?;
+    poll_session(request, call, &admitted).await
+}
+
 fn unconfirmed(mut cursor: Cursor, id: &ConsumerId) -> String {
     cursor.is_unconfirmed = true;
     cursor.encode(id)
@@ -186,7 +200,7 @@ async fn open(
 ) -> Result<impl Stream<Item = Result<Events, Problem>>, Problem> {
     if request.routed().refusal.is_some() {
         // This only renews the session, and returns the refusal.
-        poll_session(&request, request.call(), &poll).await?;
+        admit_and_poll(&request, request.call(), &poll).await?;
     }
     let mut polls = PollLoop {
         request,

@@ -113,9 +113,7 @@ impl PeerClient {
         };
         let mut head = CallHead::of_client(C::NAME, owner.node.incarnation, call);
         head.max_response_bytes = Some(max_bytes);
-        if C::NEEDS_CALLER {
-            head.sealed_login = self.seal_login(call);
-        }
+        head.sealed_login = self.seal_login(call);
         let mut body = encode_arguments(addressed)?;
         body.extend(call.attached.map(|records| records.json.clone()));
         let response = connection.call(&encode(&head), body).await;

@@ -11,8 +11,8 @@ use sluice_access_rules::Caller;
 use sluice_cluster::peers::PeerCall;
 use sluice_cluster::sessions::RoutedRequest;
 use sluice_runtime::Reservation;
-use sluice_transport::IncomingBody;
-use sluice_types::{ConsumerId, Limit, NodeName};
+use sluice_transport::{IncomingBody, Lane};
+use sluice_types::{ConsumerId, Limit, NodeName, PrincipalName};
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -30,16 +30,30 @@ use crate::{
 /// The largest arguments of a call. With their defaults, they can be longer than the client's body.
 const MAX_ARGUMENT_BYTES: usize = 2 * MAX_CONTROL_BODY_BYTES;
 
-type Handler<S> =
-    for<'a> fn(&'a S, IncomingCall<'a>) -> LocalBoxFuture<'a, Result<Returned, Problem>>;
+type Serving<'a> = LocalBoxFuture<'a, Result<Returned, Problem>>;
+type QueryHandler<S> = for<'a> fn(&'a S, IncomingCall<'a>) -> Serving<'a>;
+
+/// How a route is served. Only a client's call has a caller, and it always has one.
+pub(super) enum Handler<S> {
+    Call(for<'a> fn(IncomingCall<'a>, Caller) -> Serving<'a>),
+    Query(QueryHandler<S>),
+}
+
+impl<S> Clone for Handler<S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<S> Copy for Handler<S> {}
 
 /// A call that the internal port serves. `S` is the state from which queries get their responses.
 pub struct PeerRoute<S> {
     pub name: &'static str,
-    /// Whether this node looks the client up in its own access rules.
-    pub(super) checks_caller: bool,
     pub(super) when_busy: WhenBusy,
-    pub(super) serve: Handler<S>,
+    /// Whether it is a command to a queue.
+    pub(super) is_command: bool,
+    pub(super) handler: Handler<S>,
 }
 
 impl<S> Clone for PeerRoute<S> {
@@ -55,23 +69,40 @@ impl<S> PeerRoute<S> {
     pub const fn call<C: ServedCall>() -> Self {
         Self {
             name: C::NAME,
-            checks_caller: C::NEEDS_CALLER,
             when_busy: if <C::To>::IS_ADMITTED_ONCE {
                 WhenBusy::Acknowledge
             } else {
                 C::WHEN_BUSY
             },
-            serve: |_, call| Box::pin(call.serve_call::<C>()),
+            is_command: <C::To>::IS_ADMITTED_ONCE,
+            handler: Handler::Call(|call, caller| Box::pin(call.serve_call::<C>(caller))),
         }
     }
 
     /// Returns the route of a query. [`query_route!`](crate::query_route) writes its handler.
-    pub const fn query<Q: PeerCall>(serve: Handler<S>) -> Self {
+    pub const fn query<Q: PeerCall>(serve: QueryHandler<S>) -> Self {
         Self {
             name: Q::NAME,
-            checks_caller: false,
             when_busy: WhenBusy::Serve,
-            serve,
+            is_command: false,
+            handler: Handler::Query(serve),
+        }
+    }
+
+    /// Returns the route of a query that only finishes work, so that other calls cannot use up its memory.
+    pub const fn acknowledgement<Q: PeerCall>(serve: QueryHandler<S>) -> Self {
+        Self {
+            when_busy: WhenBusy::Acknowledge,
+            ..Self::query::<Q>(serve)
+        }
+    }
+
+    /// Returns the only lane on which the route is found, so that a client's call never reaches the
+    /// handler of a query, which checks no rights.
+    pub const fn lane(&self) -> Lane {
+        match self.handler {
+            Handler::Call(_) => Lane::Clients,
+            Handler::Query(_) => Lane::Node,
         }
     }
 }
@@ -111,7 +142,6 @@ pub struct IncomingCall<'a> {
     pub(super) body: IncomingBody,
     pub(super) entry_node: NodeName,
     pub(super) received_at: Instant,
-    pub(super) caller: Caller,
     pub(super) when_busy: WhenBusy,
     pub(super) permit: &'a dyn CallPermit,
 }
@@ -121,7 +151,7 @@ pub(super) struct CallBody<T> {
     pub arguments: T,
     pub attached: Option<AttachedRecords>,
     /// The memory of the JSON, which stands for that of the arguments.
-    _memory: BodyReservation,
+    memory: BodyReservation,
 }
 
 impl IncomingCall<'_> {
@@ -132,7 +162,7 @@ impl IncomingCall<'_> {
         state: &S,
         respond: fn(&S, &Q) -> Q::Response,
     ) -> Result<Returned, Problem> {
-        let body = self.read::<Q>().await?;
+        let body = self.read::<Q>(None).await?;
         Returned::new(Ok(respond(state, &body.arguments)))
     }
 
@@ -146,19 +176,18 @@ impl IncomingCall<'_> {
         respond: impl AsyncFnOnce(&S, Q, Instant) -> Q::Response,
     ) -> Result<Returned, Problem> {
         let deadline = self.head.times(self.received_at).remote_deadline;
-        let body = self.read::<Q>().await?;
+        let body = self.read::<Q>(None).await?;
         Returned::new(Ok(respond(state, body.arguments, deadline).await))
     }
 
-    async fn serve_call<C: ServedCall>(self) -> Result<Returned, Problem> {
+    async fn serve_call<C: ServedCall>(self, caller: Caller) -> Result<Returned, Problem> {
         let node = self.node;
         let head = self.head;
         let times = head.times(self.received_at);
-        let mut routed =
-            RoutedRequest::from_other_node(self.caller.clone(), self.entry_node.clone());
+        let mut routed = RoutedRequest::from_other_node(caller, self.entry_node.clone());
         routed.refusal = head.refusal();
         let mut gate = Gate::new(self.when_busy);
-        let principal = self.caller.sharing_principal();
+        let principal = routed.caller().sharing_principal();
         let open = match self.when_busy {
             WhenBusy::Refuse(activity) => {
                 let kind = Kind {
@@ -177,7 +206,11 @@ impl IncomingCall<'_> {
         if routed.refusal.is_some() {
             gate.never_wait();
         }
-        let mut body = self.read::<Addressed<C>>().await?;
+        let CallBody {
+            arguments,
+            attached,
+            memory: _memory,
+        } = self.read::<Addressed<C>>(Some(routed.caller())).await?;
         let mut call = Call {
             routed,
             times,
@@ -185,12 +218,12 @@ impl IncomingCall<'_> {
             traceparent: head.traceparent.as_deref(),
             client_address: head.client_address,
             max_response_bytes: head.max_response_bytes.unwrap_or(NonZeroU64::MAX),
-            attached: body.attached.as_ref(),
+            attached: attached.as_ref(),
             queueing_delay: OnceLock::new(),
             deleted: None,
         };
-        admit_call(node, &EntryNode, &mut gate, &mut call, &mut body.arguments).await?;
-        let result = node.send(&mut call, &body.arguments).await;
+        let admitted = admit_call(node, &EntryNode, &mut gate, &mut call, arguments).await?;
+        let result = node.send(&mut call, &admitted).await;
         gate.report_delay_of(&call);
         match result {
             Ok(_) => gate.leave_window(None),
@@ -205,16 +238,20 @@ impl IncomingCall<'_> {
     }
 
     /// Reads the arguments and the attached records. They count in the same budgets as a client's
-    /// body, and stay with the other node unless they fit.
+    /// body, and stay with the other node unless they fit. A query has no `caller`, and no records.
     ///
     /// # Errors
     /// If they are incomplete, too large, or not of this type. 429 if there is no memory for them.
-    pub(super) async fn read<T: DeserializeOwned>(self) -> Result<CallBody<T>, Problem> {
+    pub(super) async fn read<T: DeserializeOwned>(
+        self,
+        caller: Option<&Caller>,
+    ) -> Result<CallBody<T>, Problem> {
         let record_bytes = self.head.record_bytes;
         let argument_bytes = self.body.length().saturating_sub(record_bytes.unwrap_or(0));
-        let memory = self.reserve_for_arguments(argument_bytes)?;
-        let buffered_bytes = match record_bytes {
-            Some(bytes) => Some(self.reserve_for_records(bytes)?),
+        let principal = caller.and_then(Caller::sharing_principal);
+        let memory = self.reserve_for_arguments(principal, argument_bytes)?;
+        let buffered_bytes = match caller.zip(record_bytes) {
+            Some((caller, bytes)) => Some(self.reserve_for_records(caller, bytes)?),
             None => None,
         };
         // The entry node cancels the call at its deadline.
@@ -225,29 +262,32 @@ impl IncomingCall<'_> {
                 json: body.slice(argument_bytes..),
                 buffered_bytes,
             }),
-            _memory: memory,
+            memory,
         })
     }
 
-    fn reserve_for_arguments(&self, bytes: usize) -> Result<BodyReservation, Problem> {
+    fn reserve_for_arguments(
+        &self,
+        principal: Option<&PrincipalName>,
+        bytes: usize,
+    ) -> Result<BodyReservation, Problem> {
         if bytes > MAX_ARGUMENT_BYTES {
             return Err(body_too_large(MAX_ARGUMENT_BYTES));
         }
         let memory = &self.node.request_memory;
-        let principal = self.caller.sharing_principal();
         let is_acknowledgement = self.when_busy == WhenBusy::Acknowledge;
         let mut reservation = BodyReservation::default();
         reservation.grow(memory, principal, is_acknowledgement, bytes)?;
         Ok(reservation)
     }
 
-    fn reserve_for_records(&self, bytes: usize) -> Result<Reservation, Problem> {
-        let limit = self.node.max_records_bytes(&self.caller);
+    fn reserve_for_records(&self, caller: &Caller, bytes: usize) -> Result<Reservation, Problem> {
+        let limit = self.node.max_records_bytes(caller);
         if bytes > limit {
             return Err(body_too_large(limit));
         }
         let budget = self.node.guarded.produce_budget();
-        let mut reservation = budget.of(self.caller.sharing_principal()).begin();
+        let mut reservation = budget.of(caller.sharing_principal()).begin();
         reservation
             .try_grow(bytes as u64)
             .map_err(|_| Limit::ProduceBufferBytes)?;

@@ -17,7 +17,7 @@ use tokio::task::spawn_local;
 use tracing::Instrument;
 
 use super::heads::{CallHead, ResponseHead, ServedHead, encode};
-use super::routes::Returned;
+use super::routes::{Handler, Returned};
 use super::{IncomingCall, PeerRoute, raft};
 use crate::LocalNode;
 use crate::problem::{Applied, Code, Problem, Relocation};
@@ -38,7 +38,7 @@ pub trait CallPermit {
 /// The routes of the internal port. Each of its threads has one.
 pub struct PeerService<S> {
     pub state: Arc<S>,
-    routes: HashMap<&'static str, PeerRoute<S>>,
+    routes: HashMap<(Lane, &'static str), PeerRoute<S>>,
 }
 
 /// What the caller of a call gets.
@@ -72,7 +72,9 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
     pub fn new(state: &Arc<S>, routes: impl Iterator<Item = PeerRoute<S>>) -> Rc<Self> {
         Rc::new(Self {
             state: Arc::clone(state),
-            routes: routes.map(|route| (route.name, route)).collect(),
+            routes: routes
+                .map(|route| ((route.lane(), route.name), route))
+                .collect(),
         })
     }
 
@@ -92,7 +94,8 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
                     spawn_local(async move { raft::serve(&state, request, responder).await })
                 }
                 Lane::Node | Lane::Clients => {
-                    let serving = Rc::clone(&self).serve_call(request, responder, new_permit());
+                    let serving =
+                        Rc::clone(&self).serve_call(lane, request, responder, new_permit());
                     // Boxed, because tokio copies the future of a task several times.
                     spawn_local(Box::pin(serving))
                 }
@@ -103,6 +106,7 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
 
     async fn serve_call(
         self: Rc<Self>,
+        lane: Lane,
         request: Request,
         mut responder: Responder,
         permit: impl CallPermit,
@@ -112,7 +116,7 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
             // A call that was cancelled on its way is not begun.
             biased;
             () = responder.cancelled() => return,
-            response = self.respond(request, &permit) => response,
+            response = self.respond(lane, request, &permit) => response,
         };
         let Returned { result, payload } = match response {
             CallResponse::Served(returned) if returned.payload.may_send() => returned,
@@ -136,9 +140,9 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
         }
     }
 
-    async fn respond(&self, request: Request, permit: &dyn CallPermit) -> CallResponse {
+    async fn respond(&self, lane: Lane, request: Request, permit: &dyn CallPermit) -> CallResponse {
         let state = &self.state;
-        let (head, route) = match self.read_head(&request.head) {
+        let (head, route) = match self.read_head(lane, &request.head) {
             Ok(read) => read,
             Err(problem) => return CallResponse::of_error(problem, &TraceSpan::default()),
         };
@@ -154,10 +158,8 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
         let parent = traceparent.and_then(TraceContext::parse);
         // The entry node has decided whether the request is traced.
         let trace = match parent {
-            Some(parent) if route.checks_caller => {
-                begin_call_trace(state, route.name, request_id, parent)
-            }
-            _ => TraceSpan::default(),
+            Some(parent) => begin_call_trace(state, route.name, request_id, parent),
+            None => TraceSpan::default(),
         };
         let span = log_span(state, None, route.name, request_id, parent, &trace);
         let serving = async {
@@ -177,17 +179,17 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
         trace.scope(serving).instrument(span).await
     }
 
-    fn read_head(&self, json: &[u8]) -> Result<(CallHead, PeerRoute<S>), Problem> {
+    fn read_head(&self, lane: Lane, json: &[u8]) -> Result<(CallHead, PeerRoute<S>), Problem> {
         let head: CallHead = serde_json::from_slice(json)
             .map_err(|error| Problem::internal(format!("cannot read a call: {error}")))?;
-        let Some(route) = self.routes.get(&*head.name) else {
+        let Some(route) = self.routes.get(&(lane, &*head.name)).copied() else {
             let detail = format!(
                 "The node that must serve this request does not know the call {}: send it again when all nodes run the same version.",
                 head.name
             );
             return Err(Problem::new(Code::RouteNotFound, detail));
         };
-        Ok((head, *route))
+        Ok((head, route))
     }
 
     async fn run(
@@ -197,25 +199,33 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
         request: Request,
         permit: &dyn CallPermit,
     ) -> Result<Returned, Problem> {
-        let caller = if route.checks_caller {
-            self.state.access.identify_forwarded(head.sender.clone())?
-        } else {
-            Caller::UNRESTRICTED
-        };
-        if caller.has_kafka_login() {
-            self.receive_login(&caller, head)?;
-        }
         let call = IncomingCall {
             node: &self.state,
             head,
             body: request.body,
             entry_node: request.sender,
             received_at: request.received_at,
-            caller,
             when_busy: route.when_busy,
             permit,
         };
-        (route.serve)(&self.state, call).await
+        match route.handler {
+            Handler::Call(serve) => serve(call, self.identify(route, head)?).await,
+            Handler::Query(serve) => serve(&self.state, call).await,
+        }
+    }
+
+    /// Returns the caller that the entry node has authenticated, with the rights of this node's rules.
+    fn identify(&self, route: PeerRoute<S>, head: &CallHead) -> Result<Caller, Problem> {
+        let caller = self.state.access.identify_forwarded(head.sender.clone())?;
+        if !caller.has_kafka_login() {
+            return Ok(caller);
+        }
+        // A queue runs as the node's own Kafka user, so most commands need no login, and 0.6.0 sends none.
+        if route.is_command && head.sealed_login.is_none() {
+            return Ok(caller.without_kafka_credentials());
+        }
+        self.receive_login(&caller, head)?;
+        Ok(caller)
     }
 
     /// Takes the Kafka login that a call has brought. Without it, the call must not get the clients that

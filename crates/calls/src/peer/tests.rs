@@ -65,11 +65,11 @@ async fn read_large_call(
         body: call.body,
         entry_node: call.sender,
         received_at: call.received_at,
-        caller: Caller::UNRESTRICTED,
         when_busy,
         permit: &Unlimited,
     };
-    let body = call.read::<u8>().await.map_err(|problem| problem.code)?;
+    let body = call.read::<u8>(Some(&Caller::UNRESTRICTED)).await;
+    let body = body.map_err(|problem| problem.code)?;
     assert_eq!(body.arguments, 7);
     Ok(body)
 }

@@ -12,7 +12,7 @@ use sluice_types::{Epoch, Incarnation};
 
 use super::*;
 use crate::peer::heads::ResponseHead;
-use crate::{LocalNode, RequestTimes, TimeLimit};
+use crate::{LocalNode, RequestTimes, ServedCall, TimeLimit, admit_further_call};
 
 /// A session that is first on another node, and then on this one.
 #[derive(Serialize, Deserialize)]
@@ -103,7 +103,16 @@ async fn serve(probe: Probe, first: FirstOwner, age: Duration) -> Result<(), Cod
         to: Moving { first_owner },
         arguments: probe,
     };
-    let result = this.send(&mut call, &addressed).await;
+    send(&this, call, addressed).await
+}
+
+async fn send<C: ServedCall<Output = ()>>(
+    node: &LocalNode,
+    mut call: Call<'_>,
+    addressed: Addressed<C>,
+) -> Result<(), Code> {
+    let admitted = admit_further_call(node, &mut call, addressed).await;
+    let result = node.send(&mut call, &admitted.unwrap()).await;
     result.map_err(|problem| problem.code)
 }
 
@@ -175,9 +184,9 @@ async fn a_command_whose_queue_or_session_has_closed_under_it_is_not_reported_as
             to: Closing::default(),
             arguments,
         };
-        let mut call = Call::new(Caller::UNRESTRICTED, None);
-        let result = LocalNode::for_tests().send(&mut call, &addressed).await;
-        assert_eq!(result.unwrap_err().code, Code::OutcomeUnknown);
+        let call = Call::new(Caller::UNRESTRICTED, None);
+        let result = send(&LocalNode::for_tests(), call, addressed).await;
+        assert_eq!(result, Err(Code::OutcomeUnknown));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Workers and pushers both finish messages. A worker's request becomes a call in `sluice-api`. A pusher
-//! runs below that crate and has no client, so it sends the same bytes as a plain query.
+//! reports what has become of messages that it has received with the rights of its principal. That is
+//! the node's own work, so it sends a query, which needs no right that may be lost by then.
 
 use std::slice;
 use std::time::Duration;
@@ -98,10 +99,17 @@ pub struct FinishQuery {
 impl PeerCall for FinishQuery {
     const NAME: &'static str = "queue/finish";
 
-    type Response = Vec<Outcome>;
+    /// `None` if the queue is not open on that node, or could not store the outcomes.
+    type Response = Option<Vec<Outcome>>;
 }
 
 impl ClusterQueues {
+    /// Serves the query if the queue is open on this node.
+    pub async fn finish_here(&self, query: &FinishQuery) -> Option<Vec<Outcome>> {
+        let queue = self.local(&query.to.name)?.ok()?;
+        query.arguments.apply(&queue).await.ok()
+    }
+
     /// Applies an action on behalf of this node, and repeats it until its outcome is known or the
     /// deadline has passed.
     pub async fn finish_own(
@@ -117,14 +125,12 @@ impl ClusterQueues {
         };
         while !deadline.remaining().is_zero() && self.lookup(name).is_some() {
             let Finish(_, actions) = &at.arguments;
-            let outcomes = match (self.local(name), self.owner(name)) {
-                (Some(Ok(queue)), _) => at.arguments.apply(&queue).await.ok(),
-                (_, Some(owner)) if !self.owns(name) => {
-                    peers
-                        .ask(&owner, &at, Deadline::after(PEER_TIMEOUT).instant())
-                        .await
+            let outcomes = match self.owner(name) {
+                Some(owner) if !self.owns(name) => {
+                    let deadline = Deadline::after(PEER_TIMEOUT).instant();
+                    peers.ask(&owner, &at, deadline).await.flatten()
                 }
-                _ => None,
+                _ => self.finish_here(&at).await,
             };
             match outcomes {
                 Some(outcomes) => return actions.count_outcomes(self, &outcomes),

@@ -7,7 +7,9 @@ use actix_web::http::header::EXPECT;
 use sluice_access_rules::RequiredRights;
 use sluice_calls::overload::Gate;
 use sluice_calls::problem::Problem;
-use sluice_calls::{Addressed, Applicant, Call, Requester, ServedCall, TimeLimit, WhenBusy, Work};
+use sluice_calls::{
+    Addressed, Admitted, Applicant, Call, Requester, ServedCall, TimeLimit, WhenBusy, Work,
+};
 use sluice_monitor::Activity;
 use sluice_types::ConsumerId;
 
@@ -82,19 +84,18 @@ impl RequestContext {
         &mut self,
         to: C::To,
         arguments: C,
-    ) -> Result<Addressed<C>, Problem> {
-        let mut addressed = Addressed { to, arguments };
+    ) -> Result<Admitted<C>, Problem> {
+        let addressed = Addressed { to, arguments };
         self.set_time_limit(TimeLimit::Default);
         let mut gate = self.take_gate();
         let mut call = self.call();
         let admitted =
-            sluice_calls::admit_call(self.state(), self, &mut gate, &mut call, &mut addressed)
-                .await;
+            sluice_calls::admit_call(self.state(), self, &mut gate, &mut call, addressed).await;
         let Call { times, routed, .. } = call;
         self.gate = gate;
         self.times = times;
         self.routed = routed;
-        admitted.map(|()| addressed)
+        admitted
     }
 
     /// Takes the gate out for a moment, so that the rest of the request can be borrowed beside it.

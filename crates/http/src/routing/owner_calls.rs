@@ -4,7 +4,9 @@
 use futures::future::OptionFuture;
 use sluice_access_rules::RequiredRights;
 use sluice_calls::problem::Problem;
-use sluice_calls::{Addressed, Call, Effect, RequestStep, ServedCall};
+use sluice_calls::{
+    Addressed, Admitted, Call, Effect, RequestStep, ServedCall, admit_further_call,
+};
 use sluice_cluster::peers::{PeerCall, ask_living_nodes};
 use sluice_cluster::sessions::ServedBy;
 use sluice_raft::Node;
@@ -44,11 +46,27 @@ impl RequestContext {
         to: C::To,
         arguments: C,
     ) -> Result<C::Output, Problem> {
-        let addressed = self.admit_call(to, arguments).await?;
-        self.send(&mut self.call(), &addressed).await
+        let admitted = self.admit_call(to, arguments).await?;
+        self.send(&mut self.call(), &admitted).await
     }
 
-    /// Makes a call of a request that has been admitted, and notes for its log line where it has run.
+    /// Does the same for a further call of a request that has had its turn, as [`admit_further_call`]
+    /// says. `call` is usually [`call()`](Self::call).
+    ///
+    /// # Errors
+    /// If the caller may not make the call, no node serves it in time, or it fails.
+    pub async fn call_further<C: ServedCall>(
+        &self,
+        mut call: Call<'_>,
+        to: C::To,
+        arguments: C,
+    ) -> Result<C::Output, Problem> {
+        let addressed = Addressed { to, arguments };
+        let admitted = admit_further_call(self.state(), &mut call, addressed).await?;
+        self.send(&mut call, &admitted).await
+    }
+
+    /// Makes a call that has been admitted, and notes for its log line where it has run.
     /// `call` is usually [`call()`](Self::call).
     ///
     /// # Errors
@@ -56,9 +74,9 @@ impl RequestContext {
     pub async fn send<C: ServedCall>(
         &self,
         call: &mut Call<'_>,
-        addressed: &Addressed<C>,
+        admitted: &Admitted<C>,
     ) -> Result<C::Output, Problem> {
-        let result = self.state().send(call, addressed).await;
+        let result = self.state().send(call, admitted).await;
         self.gate.report_delay_of(call);
         self.details.add(|details| {
             if let Some(ServedBy::OtherNode(node)) = &call.routed.served_by {

@@ -52,6 +52,11 @@ pub(super) trait TriedNode {
     fn client(&self, principal: &str) -> ApiClient;
 
     async fn kafka(&self) -> &'static TestKafka;
+
+    /// Returns the status of `/readyz`.
+    fn readiness(&self) -> u16 {
+        200
+    }
 }
 
 impl TriedNode for NodeWithRules {
@@ -322,8 +327,8 @@ fn assert_same_as_nothing(response: &ApiResponse, nothing: &ApiResponse, paths: 
 
 /// Sends a request to every route of a port. `client` returns a client of this port for a
 /// principal.
-async fn check_every_route(
-    node: &NodeWithRules,
+pub(super) async fn check_every_route(
+    node: &impl TriedNode,
     anonymous: &ApiClient,
     client: impl Fn(&str) -> ApiClient,
 ) {
@@ -358,6 +363,10 @@ async fn check_every_route(
                 client.call(method, &path, &body).await
             };
             let needs_credential = access != Access::Public;
+            let status = match path.as_str() {
+                "/readyz" => node.readiness(),
+                _ => status,
+            };
             assert_eq!(operation["security"].is_array(), needs_credential, "{path}");
             for unidentified in [anonymous, &wrong] {
                 if !needs_credential {
@@ -719,6 +728,10 @@ pub(super) fn rest_proxy_routes() -> Vec<(&'static str, &'static str)> {
 #[tokio::test]
 async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
     let node = NodeWithRules::shared().await;
+    check_rest_proxy(node, &node.node.client()).await;
+}
+
+pub(super) async fn check_rest_proxy(node: &impl TriedNode, anonymous: &ApiClient) {
     let topic = create_topic("billing", 0).await;
     let records = [("bob", "foreign"), ("alice", "hers")];
     let records = records.map(|(key, value)| TestRecord::value(value).key(key));
@@ -791,11 +804,7 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
                 .await
                 .response()
         };
-        assert_eq!(
-            ask(&node.node.client()).await["error_code"],
-            40101,
-            "{method} {path}"
-        );
+        assert_eq!(ask(anonymous).await["error_code"], 40101, "{method} {path}");
         let other = ask(&node.client("shop")).await;
         if template.contains("{instance}") && end != "{topic}" {
             assert_eq!(

@@ -25,36 +25,40 @@ impl NodeWithLogins {
     /// Each test has its own node, which would otherwise keep checking that test's queues until the last
     /// test has ended.
     async fn start(lag_interval: &str) -> Self {
-        static HAS_USERS: SharedFixture<()> = SharedFixture::empty();
-        let add_users = async || {
-            let kafka = kafka().await;
-            for (team, operation, prefix) in [
-                ("billing", All, "billing"),
-                ("viewer", Describe, "billing"),
-                ("shop", All, "shop"),
-            ] {
-                let user = user_of(team);
-                add_user(kafka, &user).await;
-                for (operation, resource) in [
-                    (operation, Resource::TopicsWithPrefix(prefix)),
-                    (operation, Resource::GroupsWithPrefix(prefix)),
-                    (All, Resource::TransactionalIdsWithPrefix("sluice")),
-                    (All, Resource::GroupsWithPrefix("sluice:writer:")),
-                    (All, Resource::TopicsWithPrefix("__sluice-writers")),
-                ] {
-                    kafka.allow(&user, &[operation], resource).await.unwrap();
-                }
-            }
-        };
-        HAS_USERS.get_or_init(add_users).await;
+        add_teams().await;
         let builder = node_builder(kafka().await).await;
         let builder = builder.env("SLUICE_METRICS__LAG_INTERVAL", lag_interval);
         Self(builder.start().await)
     }
 }
 
+pub(super) async fn add_teams() {
+    static HAS_USERS: SharedFixture<()> = SharedFixture::empty();
+    let add_users = async || {
+        let kafka = kafka().await;
+        for (team, operation, prefix) in [
+            ("billing", All, "billing"),
+            ("viewer", Describe, "billing"),
+            ("shop", All, "shop"),
+        ] {
+            let user = user_of(team);
+            add_user(kafka, &user).await;
+            for (operation, resource) in [
+                (operation, Resource::TopicsWithPrefix(prefix)),
+                (operation, Resource::GroupsWithPrefix(prefix)),
+                (All, Resource::TransactionalIdsWithPrefix("sluice")),
+                (All, Resource::GroupsWithPrefix("sluice:writer:")),
+                (All, Resource::TopicsWithPrefix("__sluice-writers")),
+            ] {
+                kafka.allow(&user, &[operation], resource).await.unwrap();
+            }
+        }
+    };
+    HAS_USERS.get_or_init(add_users).await;
+}
+
 /// Other tests have Kafka users with the names of the teams.
-fn user_of(team: &str) -> String {
+pub(super) fn user_of(team: &str) -> String {
     format!("{team}-service")
 }
 
@@ -80,14 +84,19 @@ async fn create_topic(team: &str, content: &str) -> String {
 #[tokio::test]
 async fn no_route_gives_a_login_what_its_acls_deny() {
     let node = NodeWithLogins::start("30s").await;
+    check_logins(&node, &node.0.client()).await;
+}
+
+/// Sends a request to every route as each user of [`add_teams`].
+pub(super) async fn check_logins(node: &impl TriedNode, anonymous: &ApiClient) {
     let topic = create_topic("billing", CONTENT).await;
     let [billing, viewer, shop] = ["billing", "viewer", "shop"].map(|it| node.client(it));
-    let wrong = node.0.client().with_login(&user_of("billing"), "wrong");
+    let wrong = anonymous.clone().with_login(&user_of("billing"), "wrong");
     let document = shop.call(Method::GET, "/openapi.json", ()).await;
     for (template, item) in document.expect(200)["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
             let method = method.to_uppercase();
-            let call = call_of(&node, "billing", &method, template, &topic).await;
+            let call = call_of(node, "billing", &method, template, &topic).await;
             let request = format!("{method} {} {}", call.path, call.body);
             let ask = async |client: &ApiClient| {
                 let client = client.clone().ending_streams_at("data:");

@@ -1,7 +1,6 @@
 //! Moves a session of any principal to other offsets for a reset of its group, whichever node owns it.
 
 use sluice_actors::{Commit, Seek, SessionError};
-use sluice_calls::Addressed;
 use sluice_cluster::sessions::SessionChange;
 use sluice_kafka::Error::OutcomeUnknown;
 use sluice_types::{Offsets, PartitionMap};
@@ -58,13 +57,9 @@ impl OperatorSeek {
         request: &RequestContext,
         id: ConsumerId,
     ) -> Result<Partitions, Problem> {
-        let addressed = Addressed {
-            to: AnySession(id),
-            arguments: self,
-        };
-        let required = addressed.arguments.required_rights(&addressed.to);
-        request.caller().check(&required)?;
-        request.send(&mut request.call(), &addressed).await
+        request
+            .call_further(request.call(), AnySession(id), self)
+            .await
     }
 }
 

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, ApiResponse, TestCluster, TestKafka, eventually};
+use sluice_tests::{ApiClient, ApiResponse, TestKafka, eventually};
 use tokio::time::{Instant, interval, sleep_until};
 
 use super::super::{DEADLINE, kafka};
-use super::{PASSWORD_PREFIX, SETTINGS, add_team, add_user, login};
+use super::{PASSWORD_PREFIX, add_team, cluster_builder, login};
 
 /// A user that writes numbered records and reads them back. It stays with one node until that fails.
 struct Worker {
@@ -125,11 +125,7 @@ fn rebalances(kafka: &TestKafka, group: &str) -> usize {
 
 async fn kill_owners(users: usize, kills: usize, pace: Duration) {
     let kafka = kafka().await;
-    add_user(kafka, "admin").await;
-    let builder = TestCluster::builder(&kafka.sasl_bootstrap());
-    let builder = SETTINGS
-        .iter()
-        .fold(builder, |it, (name, value)| it.env(name, value));
+    let builder = cluster_builder(kafka).await;
     let builder = builder.env("SLUICE_LOG", "debug,openraft=off");
     let cluster = builder.env("SLUICE_HTTP__ACCESS_LOG", true).start().await;
     let traffic = cluster.network().record();

@@ -11,7 +11,8 @@ use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{
-    AccessFile, ApiClient, ApiResult, SharedFixture, TestKafka, TestNode, TestNodeBuilder, unique,
+    AccessFile, ApiClient, ApiResult, SharedFixture, TestCluster, TestClusterBuilder, TestKafka,
+    TestNode, TestNodeBuilder, unique,
 };
 
 use super::{expect_denied, kafka};
@@ -63,6 +64,14 @@ async fn add_team(kafka: &TestKafka) -> String {
 pub(crate) async fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
     add_user(kafka, "admin").await;
     let builder = TestNode::builder().bootstrap(&kafka.sasl_bootstrap());
+    SETTINGS
+        .iter()
+        .fold(builder, |it, (name, value)| it.env(name, value))
+}
+
+pub(crate) async fn cluster_builder(kafka: &TestKafka) -> TestClusterBuilder {
+    add_user(kafka, "admin").await;
+    let builder = TestCluster::builder(&kafka.sasl_bootstrap());
     SETTINGS
         .iter()
         .fold(builder, |it, (name, value)| it.env(name, value))

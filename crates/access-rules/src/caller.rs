@@ -47,6 +47,19 @@ pub struct IdentifiedSender {
     pub credential: CredentialKind,
 }
 
+/// What Kafka's ACLs let a caller's Kafka user do with a topic. The rules allow a login everything, so
+/// no check of a topic works without this. It does not matter for a caller without a Kafka user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicAcl {
+    /// Nothing, or Kafka has not been asked.
+    Hidden,
+    Describe,
+    Read,
+    /// Kafka itself decides: the topic comes from its response to the caller's user, or goes into a
+    /// request of that user. Never use it for what the node has read or remembers.
+    LeftToKafka,
+}
+
 /// The error for a request that the access rules do not allow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{principal} lacks rights that the request needs")]
@@ -244,7 +257,10 @@ impl Caller {
         let Some(identity) = self.identity() else {
             return filter;
         };
-        for topic in topics.iter().filter(|topic| !self.can_read(topic)) {
+        for topic in topics
+            .iter()
+            .filter(|topic| !self.can_read(topic, TopicAcl::LeftToKafka))
+        {
             for required in identity.rights().filters(topic) {
                 let of_topic = filter.required.entry(topic.clone()).or_default();
                 of_topic.insert(required.clone());
@@ -254,10 +270,11 @@ impl Caller {
     }
 
     /// Returns whether the caller may know of a topic, because it may read, write or manage it.
-    pub fn can_describe(&self, topic: &TopicName) -> bool {
-        self.can_read_some(topic)
+    pub fn can_describe(&self, topic: &TopicName, acl: TopicAcl) -> bool {
+        let rules_allow = self.can_read_some(topic, TopicAcl::LeftToKafka)
             || self.can_write(topic)
-            || self.is_allowed(|identity| identity.rights().can_manage_topic(topic))
+            || self.is_allowed(|identity| identity.rights().can_manage_topic(topic));
+        rules_allow && (acl != TopicAcl::Hidden || self.kafka_user().is_none())
     }
 
     /// Returns how far the caller may go with the topics that it manages; `None` if it has no bounds.
@@ -269,15 +286,22 @@ impl Caller {
     }
 
     /// Returns whether the caller may read at least some records of a topic.
-    pub fn can_read_some(&self, topic: &TopicName) -> bool {
-        self.can_read(topic)
-            || self.is_allowed(|identity| identity.rights().filters(topic).next().is_some())
+    pub fn can_read_some(&self, topic: &TopicName, acl: TopicAcl) -> bool {
+        let rules_allow = self.is_allowed(|identity| {
+            let rights = identity.rights();
+            rights.can_read(topic) || rights.filters(topic).next().is_some()
+        });
+        rules_allow && self.kafka_lets_read(acl)
     }
 
     /// Returns whether the caller may read all records of a topic. Unlike [`check`](Self::check), this reports
     /// nothing.
-    pub fn can_read(&self, topic: &TopicName) -> bool {
-        self.is_allowed(|identity| identity.rights().can_read(topic))
+    pub fn can_read(&self, topic: &TopicName, acl: TopicAcl) -> bool {
+        self.is_allowed(|identity| identity.rights().can_read(topic)) && self.kafka_lets_read(acl)
+    }
+
+    fn kafka_lets_read(&self, acl: TopicAcl) -> bool {
+        matches!(acl, TopicAcl::Read | TopicAcl::LeftToKafka) || self.kafka_user().is_none()
     }
 
     /// Returns whether the caller may write to a topic. Unlike [`check`](Self::check), this reports
@@ -286,8 +310,8 @@ impl Caller {
         self.is_allowed(|identity| identity.rights().can_write(topic))
     }
 
-    /// Returns whether the caller has all of these rights. Unlike [`check`](Self::check), this
-    /// reports nothing.
+    /// Returns whether the rules give the caller all of these rights. Unlike [`check`](Self::check),
+    /// this reports nothing. It knows no ACLs, so it alone never decides that a name may be shown.
     pub fn has_rights(&self, required: &RequiredRights<'_>) -> bool {
         self.is_allowed(|identity| identity.rights().missing(required).is_empty())
     }

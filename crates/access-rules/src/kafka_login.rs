@@ -132,6 +132,7 @@ mod tests {
     use sluice_types::{CredentialKind, TopicName};
 
     use super::*;
+    use crate::TopicAcl;
     use crate::{Caller, IdentifiedSender};
 
     fn alice(rules: &Rules) -> Option<Caller> {
@@ -152,6 +153,24 @@ mod tests {
     }
 
     #[test]
+    fn a_login_sees_a_topic_only_as_far_as_its_acl_allows() {
+        let topic = "orders".parse().unwrap();
+        let allowed = |caller: &Caller, acl| {
+            [
+                caller.can_describe(&topic, acl),
+                caller.can_read_some(&topic, acl),
+                caller.can_read(&topic, acl),
+            ]
+        };
+        let login = alice(&Rules::of_kafka_logins()).unwrap();
+        assert_eq!(allowed(&login, TopicAcl::Hidden), [false; 3]);
+        assert_eq!(allowed(&login, TopicAcl::Describe), [true, false, false]);
+        assert_eq!(allowed(&login, TopicAcl::Read), [true; 3]);
+        let without_user = Caller::for_tests("billing", "read = ['orders']");
+        assert_eq!(allowed(&without_user, TopicAcl::Hidden), [true; 3]);
+    }
+
+    #[test]
     fn roles_limit_a_login_only_in_what_they_name() {
         let [orders, cards] = ["orders", "cards"].map(|it| it.parse::<TopicName>().unwrap());
         for (role, expected) in [
@@ -163,8 +182,8 @@ mod tests {
             let rules = Rules::parse(&text).unwrap().with_kafka_logins().unwrap();
             let caller = alice(&rules).unwrap();
             let allowed = [
-                caller.can_read(&orders),
-                caller.can_read(&cards),
+                caller.can_read(&orders, TopicAcl::Read),
+                caller.can_read(&cards, TopicAcl::Read),
                 caller.can_write(&orders),
             ];
             assert_eq!(allowed, expected, "{role}");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use sluice_access_rules::{Caller, RequiredRights};
+use sluice_access_rules::{Caller, RequiredRights, TopicAcl};
 use sluice_formats::{SchemaRights, SubjectRights, topic_of_subject};
 use sluice_kafka::Kafka;
 use sluice_kafka::admin::Admin;
@@ -42,8 +42,9 @@ impl SubjectRights for CallerRights {
             let topics = subjects
                 .iter()
                 .filter_map(|subject| topic_of_subject(subject));
-            let topics: BTreeSet<TopicName> =
-                topics.filter(|it| caller.can_read_some(it)).collect();
+            let topics: BTreeSet<TopicName> = topics
+                .filter(|it| caller.can_read_some(it, TopicAcl::LeftToKafka))
+                .collect();
             if !caller.has_kafka_login() {
                 return Ok(!topics.is_empty());
             }

@@ -59,7 +59,8 @@ impl Input for Describe {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         request.check_no_query()?;
-        let is_hidden = topic.is_reserved() || !request.caller().can_describe(&topic);
+        let is_hidden =
+            topic.is_reserved() || !request.caller().can_describe(&topic, TopicAcl::LeftToKafka);
         Ok(Self { topic, is_hidden })
     }
 

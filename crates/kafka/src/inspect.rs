@@ -24,6 +24,7 @@ const LIST_GROUPS: i16 = 16;
 const DELETE_TOPICS: i16 = 20;
 const END_TXN: i16 = 26;
 const DESCRIBE_CONFIGS: i16 = 32;
+const OFFSET_DELETE: i16 = 47;
 const DESCRIBE_PRODUCERS: i16 = 61;
 const LIST_TRANSACTIONS: i16 = 66;
 
@@ -195,6 +196,16 @@ impl Admin<'_> {
         let member_id = "sluice-permission-check";
         let request = Request::new(HEARTBEAT, 0).text(group).int32(generation_id);
         let request = request.text(member_id);
+        let error = self.call(None, request, Response::error).await?;
+        Ok(error != Some(Code::GroupAuthorizationFailed))
+    }
+
+    /// The same for `Delete`. Every broker checks it before it deletes offsets, and this request names none.
+    pub(crate) async fn may_delete_group(&self, group: &str) -> Result<bool, Error> {
+        let topic_count = 0;
+        let request = Request::new(OFFSET_DELETE, 0)
+            .text(group)
+            .count(topic_count);
         let error = self.call(None, request, Response::error).await?;
         Ok(error != Some(Code::GroupAuthorizationFailed))
     }

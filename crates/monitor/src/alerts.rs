@@ -39,6 +39,7 @@ pub(crate) fn critical(kind: AlertKind, detail: impl Into<String>) -> Alert {
         consumer_id: None,
         principal: None,
         failed_record: None,
+        topics: BTreeSet::new(),
         message_detail: None,
     }
 }
@@ -93,6 +94,7 @@ fn merge(alerts: impl IntoIterator<Item = Alert>) -> Vec<Alert> {
         if rank(&it) < rank(known) {
             known.consumer_id = it.consumer_id;
             known.detail = it.detail;
+            known.topics = it.topics;
             known.failed_record = it.failed_record;
         }
     }
@@ -203,6 +205,10 @@ impl Monitor {
                     of_topic_count(spec.options.selector.as_ref(), spec.topics.len()),
                 ];
                 for mut it in alerts.into_iter().flatten() {
+                    it.note_topics(&spec.topics);
+                    it.note_topics(status.partitions.iter().map(|it| &it.partition.topic));
+                    it.note_topics(&status.left_out.unreadable);
+                    it.note_topics(&status.unsubscribed);
                     it.consumer_id = Some(session.id.clone());
                     it.principal = spec.principal.as_ref().map(|it| it.name.clone());
                     found.push(it.of_group(&session.spec.group_id));

@@ -467,10 +467,13 @@ impl Monitor {
         let served = self.groups_with_sessions();
         let mut lags = GroupLags::new();
         for (group, offsets) in measured {
-            let lag = match offsets {
+            let mut lag = match offsets {
                 Ok(offsets) => GroupLag::of(self.with_ages(&offsets), offsets.alerts),
                 Err(error) => GroupLag::unknown(&error, served.contains(group)),
             };
+            for alert in &mut lag.alerts {
+                alert.note_topics(&groups[group].topics);
+            }
             lags.insert(group.clone(), lag);
         }
         let records = |lag: &GroupLag| lag.records().map(i64::unsigned_abs);

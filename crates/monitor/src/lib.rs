@@ -73,6 +73,7 @@ pub use groups::GroupLag;
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use overload::{Activity, Flow, Overload};
+pub use queue_events::Deed;
 pub use queue_rates::{QueueRateHistoryQuery, QueueRatesQuery};
 pub use recent_sessions::RecentSession;
 pub use sessions::SessionDetail;

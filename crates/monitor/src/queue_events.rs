@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sluice_api_types::admin::{Event, EventKind};
 use sluice_raft::{Node, QueueRevision};
-use sluice_types::{NodeName, PrincipalName, QueueName};
+use sluice_types::{NodeName, PrincipalName, QueueName, TopicName};
 use tokio::time::timeout;
 
 use crate::Monitor;
@@ -27,17 +27,39 @@ struct SeenQueue {
 
 type SeenQueues = BTreeMap<QueueName, SeenQueue>;
 
+/// What a request has done to a queue.
+pub struct Deed {
+    /// A verb phrase such as `purged it`.
+    pub phrase: String,
+    /// The topics that the phrase names. They can leave the queue, whose viewers may then not know them.
+    pub topics: BTreeSet<TopicName>,
+}
+
+impl From<&str> for Deed {
+    /// For a phrase that names no topic.
+    fn from(phrase: &str) -> Self {
+        Self {
+            phrase: phrase.to_owned(),
+            topics: BTreeSet::new(),
+        }
+    }
+}
+
 impl Monitor {
-    /// Records that a request has changed the messages of a queue. `deed` is a verb phrase such as
-    /// `purged it`.
+    /// Records that a request has changed the messages of a queue.
     pub fn note_queue_action(
         &self,
         queue: &QueueName,
         kind: EventKind,
         principal: Option<&PrincipalName>,
-        deed: &str,
+        deed: Deed,
     ) {
-        self.add_queue_event(queue, kind, principal, sentence(principal, deed));
+        let detail = sentence(principal, &deed.phrase);
+        self.add_own_event(|id, node| Event {
+            principal: principal.cloned(),
+            topics: deed.topics,
+            ..self.queue_event(id, queue, node, kind, detail)
+        });
     }
 
     /// Does the same for a change in the registry. Requests that race for the same change all succeed, so its
@@ -48,12 +70,13 @@ impl Monitor {
         revision: QueueRevision,
         kind: EventKind,
         principal: Option<&PrincipalName>,
-        deed: &str,
+        deed: Deed,
     ) {
         let id = format!("{queue}-{kind:?}-{revision:?}");
         self.add_own_event(|_, node| Event {
             principal: principal.cloned(),
-            ..self.queue_event(id, queue, node, kind, sentence(principal, deed))
+            topics: deed.topics,
+            ..self.queue_event(id, queue, node, kind, sentence(principal, &deed.phrase))
         });
     }
 
@@ -70,17 +93,8 @@ impl Monitor {
     }
 
     /// Adds an event that only this node has seen.
-    pub(crate) fn add_queue_event(
-        &self,
-        queue: &QueueName,
-        kind: EventKind,
-        principal: Option<&PrincipalName>,
-        detail: String,
-    ) {
-        self.add_own_event(|id, node| Event {
-            principal: principal.cloned(),
-            ..self.queue_event(id, queue, node, kind, detail)
-        });
+    pub(crate) fn add_queue_event(&self, queue: &QueueName, kind: EventKind, detail: String) {
+        self.add_own_event(|id, node| self.queue_event(id, queue, node, kind, detail));
     }
 
     /// All nodes derive the same events, with the same ids.

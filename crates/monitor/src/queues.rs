@@ -172,14 +172,11 @@ fn alert_of_stuck(status: &QueueStatus, oldest: &StuckMessage) -> Alert {
     } else {
         "failing"
     };
-    let mut detail = format!(
+    let detail = format!(
         "It has {}. Offset {offset} in partition {partition} of {topic} has been {state} for {}.",
         counted(status.figures.stuck_count, "stuck message"),
         rounded(Duration::from_millis(oldest.stuck_ms)),
     );
-    if let Some(worker) = &oldest.worker {
-        detail += &format!(" Worker: {worker:?}.");
-    }
     let mut message_detail = String::new();
     if let Some(key) = &oldest.key {
         message_detail += &format!(" Key: {key:?}.");
@@ -191,6 +188,7 @@ fn alert_of_stuck(status: &QueueStatus, oldest: &StuckMessage) -> Alert {
         message_detail: Some(MessageDetail {
             text: message_detail,
             topics: status.topics.clone(),
+            worker: oldest.worker.clone(),
         }),
         ..warning(AlertKind::MessagesStuck, detail)
     }
@@ -278,7 +276,7 @@ impl Monitor {
             if !was_reported && let Some(consumers) = &queue.status.foreign_consumers {
                 let detail =
                     format!("Messages may have been processed twice, because {consumers}.");
-                self.add_queue_event(name, EventKind::ForeignConsumer, None, detail);
+                self.add_queue_event(name, EventKind::ForeignConsumer, detail);
             }
             queue.deliveries = earlier
                 .map(|earlier| earlier.deliveries)
@@ -302,7 +300,10 @@ impl Monitor {
                     millis(self.parts.settings.lag_interval),
                     now,
                 );
-                all.extend(found.into_iter().map(|it| it.of_queue(&name)));
+                for mut alert in found {
+                    alert.note_topics(&checked.status.topics);
+                    all.push(alert.of_queue(&name));
+                }
             }
         }
         all

@@ -61,6 +61,12 @@ impl Recorder {
                 format!("Its client has failed on offset {offset} of {at}, and deleted it.");
             event.failed_record = Some(FailedRecord::new(at, *offset));
         }
+        if let SessionChange::Stopped(EndReason::Failed(_)) = change {
+            event.topics = reading_of_session(session).topics;
+            event
+                .topics
+                .retain(|topic| event.detail.contains(topic.as_str()));
+        }
         if let SessionChange::Sought(_, offsets) = change {
             let named = offsets.iter().take(MAX_NAMED);
             event.topics = named.map(|(at, _)| at.topic).collect();

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sluice_access_rules::needed_rights;
 use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_api_types::admin::{ClientRequests, LiveSession, SessionPartition};
 use sluice_kafka::LogPosition;
@@ -88,7 +89,11 @@ impl Monitor {
         };
         let mut partitions = Vec::new();
         let reader = Reader::Session(session.id.clone());
-        for it in &status.partitions {
+        // Until it has rejoined, it holds partitions of former topics, which its viewers may not know.
+        let topics = BTreeSet::from_iter(needed_rights(&session.spec, &session.mode).read);
+        let held = status.partitions.iter();
+        let held = held.filter(|it| topics.contains(&it.partition.topic));
+        for it in held.clone() {
             let age = self.record_age(&reader, &first_unfinished(it));
             seen.behind = seen.behind.max(age);
             let ends = self.log_ends.lock();
@@ -103,7 +108,7 @@ impl Monitor {
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         seen.lag = partitions.iter().filter_map(|it| it.lag_records).sum();
         let position = |partition: &TopicPartition| {
-            let mut all = status.partitions.iter();
+            let mut all = held.clone();
             Some(all.find(|it| it.partition == *partition)?.committed)
         };
         let group = &session.spec.group_id;
@@ -123,7 +128,7 @@ impl Monitor {
                 _ => {}
             }
             if status.has_waiting_poll || status.was_empty || status.awaits_schema {
-                let mut all = status.partitions.iter().map(|it| &it.partition);
+                let mut all = held.clone().map(|it| &it.partition);
                 let since = |partition| Some(tracked.unread.get(partition)?.1);
                 seen.blocked = all.find(|it| since(*it).is_some_and(|at| now - at >= PATIENCE));
             }

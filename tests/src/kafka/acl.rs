@@ -38,6 +38,7 @@ pub enum AclOperation {
     Read = 3,
     Write = 4,
     Create = 5,
+    Delete = 6,
     /// Seeing that the resource exists. `Read` and `Write` include this.
     Describe = 8,
 }

@@ -61,21 +61,36 @@ pub struct Alert {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub failed_record: Option<FailedRecord>,
+    /// The topics that `detail` names. Only nodes exchange this field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[schema(ignore, value_type = Vec<String>)]
+    pub topics: BTreeSet<TopicName>,
     /// The rest of `detail`, which quotes a message of the queue. Only nodes exchange this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(ignore, value_type = Option<String>)]
     pub message_detail: Option<MessageDetail>,
 }
 
-/// A text that quotes a message.
+/// What an alert says of a message, and not everybody who sees the alert may know.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MessageDetail {
     pub text: String,
     /// The topics that a caller must be allowed to read to see it.
     pub topics: BTreeSet<TopicName>,
+    /// The worker that has received it last.
+    #[serde(default)]
+    pub worker: Option<String>,
 }
 
 impl Alert {
+    /// Notes which of these topics `detail` names. Kafka's errors can name any of them.
+    pub fn note_topics<'a>(&mut self, topics: impl IntoIterator<Item = &'a TopicName>) {
+        let named = topics
+            .into_iter()
+            .filter(|it| self.detail.contains(it.as_str()));
+        self.topics.extend(named.cloned());
+    }
+
     pub fn with_severity(self, severity: Severity) -> Self {
         Self { severity, ..self }
     }

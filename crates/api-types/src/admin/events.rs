@@ -107,7 +107,7 @@ pub struct Event {
     #[schema(value_type = Option<String>, required)]
     pub principal: Option<PrincipalName>,
     /// The topics of the first partitions that the session has got or lost, or in which its offsets
-    /// were reset. They include all that `detail` names. Absent with other kinds.
+    /// were reset, and all others that `detail` names. Absent if there are none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(value_type = Vec<String>, required = false)]
     pub topics: BTreeSet<TopicName>,

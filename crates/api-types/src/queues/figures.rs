@@ -170,7 +170,8 @@ pub struct StuckMessage {
     /// The start of its key, as text; `null` if it has none, or if you may not read the queue's topics.
     #[schema(required)]
     pub key: Option<String>,
-    /// The worker that has received it last; `null` if that is not known.
+    /// The worker that has received it last; `null` if that is not known, or if you may neither work on
+    /// the queue nor manage it.
     #[schema(required)]
     pub worker: Option<String>,
     /// The reason of its last failure; `null` as for `key`.

@@ -62,10 +62,17 @@ async fn list(
     let total = alerts.len();
     alerts.truncate(query.limit.get());
     for alert in &mut alerts {
-        if let Some(message_detail) = alert.message_detail.take()
-            && may_read(request, &message_detail.topics)
+        alert.topics.clear();
+        let Some(message) = alert.message_detail.take() else {
+            continue;
+        };
+        if let Some((worker, queue)) = message.worker.zip(alert.queue.as_ref())
+            && scope.sees_workers(queue).await
         {
-            alert.detail.push_str(&message_detail.text);
+            alert.detail += &format!(" Worker: {worker:?}.");
+        }
+        if may_read(request, &message.topics) {
+            alert.detail += &message.text;
         }
     }
     Ok(AlertList { alerts, total })

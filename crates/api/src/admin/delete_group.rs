@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use sluice_cluster::sessions;
 use sluice_kafka::Error;
+use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::Admin;
 use sluice_raft::{Command, CommandOutcome};
 use sluice_types::KafkaIdentity;
@@ -67,11 +68,19 @@ async fn delete(
         let detail = "The group has recently had a session that you may not see. Only a principal that sees all its sessions can delete it.";
         return Err(Problem::new(Code::AccessDenied, detail));
     }
-    let mut remembered_topics = remembered
-        .iter()
-        .flat_map(|it| it.partitions.topics().keys());
-    if !remembered_topics.all(|topic| request.caller().can_read(topic)) {
-        return Err(unreadable_topic());
+    if let Some(remembered) = &remembered {
+        let topics = Vec::from_iter(remembered.partitions.topics().keys());
+        // As in Kafka, `Describe` is enough for a Kafka user.
+        let reads_all = topics
+            .iter()
+            .all(|topic| request.caller().can_read(topic, TopicAcl::LeftToKafka));
+        if !reads_all || !scope.may_describe_all(topics).await? {
+            return Err(unreadable_topic());
+        }
+    }
+    if described.is_empty() && request.caller().kafka_user().is_some() {
+        // Only the node remembers the group, so no request would make Kafka check this.
+        admin.require_group_acl(&id, GroupAcl::Delete).await?;
     }
     if !described.is_empty() {
         require_all_topics(request, &id).await?;
@@ -126,7 +135,9 @@ fn has_members() -> Problem {
 async fn require_all_topics(request: &RequestContext, id: &GroupId) -> Result<(), Problem> {
     let shown = committed_topics(&request.admin(), id).await?;
     let of_node = topics_shown_to_node(request, id).await?;
-    let reads_all = shown.iter().all(|topic| request.caller().can_read(topic));
+    let reads_all = shown
+        .iter()
+        .all(|topic| request.caller().can_read(topic, TopicAcl::LeftToKafka));
     if reads_all && of_node.is_subset(&shown) {
         return Ok(());
     }

@@ -44,7 +44,10 @@ impl Input for MeasuredGroup {
         let query = Fields::<GroupLagQuery>::from_query(query, errors).parse()?;
         let topics = query.topics.map(|topics| topics.0);
         let scope = Scope::under_any_rules(request);
-        let hidden = topics.iter().flatten().filter(|it| !scope.sees_topic(it));
+        let hidden = topics
+            .iter()
+            .flatten()
+            .filter(|it| !scope.may_ask_kafka_about(it));
         Ok(Self {
             id,
             hidden: hidden.cloned().collect(),
@@ -100,7 +103,7 @@ async fn known_topics(
         Err(sluice_kafka::Error::Unsupported(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    topics.retain(|topic| scope.sees_topic(topic));
+    topics.retain(|topic| scope.may_ask_kafka_about(topic));
     if !topics.is_empty() {
         // A topic of a recent session may have been deleted.
         let existing = admin.partitions(topics.into_iter().collect()).await?;

@@ -187,6 +187,9 @@ async fn describe(
             described?
         }
     };
+    scope
+        .ask_about_members(members.as_deref().unwrap_or_default())
+        .await?;
     let sessions = monitor.registry().sessions_by_instance_id(&id);
     let describe = |member: MemberDescription| {
         let session = member.instance_id.as_ref().and_then(|it| sessions.get(it));
@@ -209,8 +212,11 @@ async fn describe(
         reading.topics.extend(topics.cloned());
     }
     let mut offsets = monitor.committed_offsets(&id, &reading).await?;
-    is_partial |= !offsets.topics().keys().all(|topic| scope.sees_topic(topic));
-    offsets.retain(|at, _| scope.sees_topic(&at.topic));
+    is_partial |= !offsets
+        .topics()
+        .keys()
+        .all(|topic| scope.may_ask_kafka_about(topic));
+    offsets.retain(|at, _| scope.may_ask_kafka_about(&at.topic));
     if reading.topics.is_empty() {
         reading.topics = offsets.topics().keys().cloned().collect();
     }

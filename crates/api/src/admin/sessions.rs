@@ -10,7 +10,7 @@ use sluice_api_types::admin::{
 };
 use sluice_cluster::peers::PeerCall;
 use sluice_cluster::sessions::{DeleteReason, Error};
-use sluice_monitor::SessionDetail;
+use sluice_monitor::{RecentSession, SessionDetail};
 use sluice_raft::Session;
 
 use super::scope::{Scope, serve_scoped};
@@ -192,7 +192,7 @@ operation! {
     /// lists or has listed for you.
     INSPECT: GET "/api/consumers/{id}/details" => serve_scoped(inspect),
     access: AdminOrPrincipals(Read),
-    errors: &[&[ConsumerNotFound, KafkaTimeout]],
+    errors: &[KAFKA_ERRORS, &[ConsumerNotFound]],
     openapi: {
         operation_id = "inspect",
         params(("id" = inline(SessionName), Path, description = "The session")),
@@ -233,10 +233,15 @@ async fn inspect(
     let step = RequestStep::AskNodesBriefly;
     let asking = request.ask_nodes(owner.as_slice(), &query, session_detail, step);
     let detail = asking.await.pop().and_then(|(_, response)| response?);
-    let (live, partitions, requests) = match detail {
+    let (live, mut partitions, requests) = match detail {
         Some(detail) => (Some(detail.live), detail.partitions, detail.requests),
         None => Default::default(),
     };
+    if let Some(session) = &session {
+        // It may have changed its topics since the caller was checked.
+        let topics = RecentSession::of(session).reading.topics;
+        partitions.retain(|it| topics.contains(&it.topic));
+    }
     let events = events.iter().rev();
     Ok(InspectedConsumer {
         consumer: session.map(|session| listed(&session, live)),

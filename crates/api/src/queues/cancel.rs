@@ -7,7 +7,7 @@ use sluice_queues::{BulkRequest, Cancelled, MessageState, Selector};
 
 use super::command::{ToQueue, WorkersOrManagers, bulk_effect, run_authorized};
 use super::selector::{
-    caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, preview_bound,
+    caller_schemas, check_scope, check_selector, cursor, deed_with, for_audit, preview_bound,
     take_selector,
 };
 use super::{MANAGE_ERRORS, RequestedQueue};
@@ -85,7 +85,7 @@ async fn cancel(
     CancelInput { queue, bulk }: CancelInput,
 ) -> Result<Reply, Problem> {
     let is_preview = bulk.is_preview;
-    let selection = for_event(&bulk.selector);
+    let selector = bulk.selector.clone();
     // Applications cancel many single jobs. The audit log only sums these requests, and few become events.
     let is_repair = request.port() == PortKind::Admin
         || bulk.bound.is_some()
@@ -118,11 +118,12 @@ async fn cancel(
         }
     };
     if !is_preview && result.cancelled > 0 && (is_repair || !cancels_often(request, &queue)) {
-        let deed = format!(
-            "cancelled {} of its messages, {selection}",
-            result.cancelled
+        let action = format!("cancelled {} of its messages", result.cancelled);
+        queue.note_event(
+            request,
+            EventKind::MessagesCancelled,
+            deed_with(&action, &selector),
         );
-        queue.note_event(request, EventKind::MessagesCancelled, &deed);
     }
     Reply::json(&result)
 }

@@ -8,10 +8,11 @@ use sluice_api_types::queues::{
     ApiQueueStart, BackoffMs, MaxInFlight, QueueConfiguration, QueueDescription, Rate,
 };
 use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, push_rights};
+use sluice_monitor::Deed;
 use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolicy};
 
 use super::command::{Managers, ToQueue, run_on_queue_thread};
-use super::description::{describe_queue, queue_description};
+use super::description::{describe_queue, queue_setup};
 use super::push::{self, ApiPush, push_description};
 use super::start;
 use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue, note_change};
@@ -222,8 +223,11 @@ pub(super) fn note_creation(
     spec: &QueueSpec,
 ) {
     let topics = Vec::from_iter(spec.topics.iter().map(TopicName::as_str));
-    let deed = format!("created it for {}", topics.join(", "));
-    note_change(request, name, revision, EventKind::QueueCreated, &deed);
+    let deed = Deed {
+        phrase: format!("created it for {}", topics.join(", ")),
+        topics: spec.topics.clone(),
+    };
+    note_change(request, name, revision, EventKind::QueueCreated, deed);
 }
 
 /// Returns the configuration of a recovery. The fields that its body leaves out keep their earlier values,
@@ -235,7 +239,7 @@ fn with_earlier_settings(
     earlier: &QueueSpec,
 ) -> Result<QueueSpec, Problem> {
     let push = push_description(name, earlier, &[], false);
-    let setup = queue_description(request, name, earlier, None, push).setup;
+    let setup = queue_setup(name, earlier, None, push);
     let mut merged = json!(QueueConfiguration {
         start: ApiQueueStart(QueueStart::Earliest),
         ..QueueConfiguration::from(setup)
@@ -273,6 +277,8 @@ async fn wait_until_started(
 operation! {
     /// Deletes the queue and its delivery log. The topics keep all their messages. Its Kafka group loses its
     /// offsets, unless the queue has taken it over from consumers. To continue with consumers, use `hand-over`.
+    ///
+    /// To remove the offsets, a Kafka user needs the ACL `Delete` on the group.
     ///
     /// Workers cannot create the queue again: only a `PUT` can.
     /// Waiting requests return without messages, and messages that clients have are `expired`. If the

@@ -10,7 +10,7 @@ use sluice_queues::{BulkRequest, DeadLetterAction, PageRequest, Selector, TakenD
 
 use super::command::{Managers, ToQueue, WorkersOrManagers, bulk_effect, run_authorized};
 use super::selector::{
-    caller_schemas, check_scope, check_selector, cursor, for_audit, for_event, key_base64,
+    caller_schemas, check_scope, check_selector, cursor, deed_with, for_audit, key_base64,
     page_request, take_selector,
 };
 use super::{INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
@@ -46,7 +46,8 @@ operation! {
     /// Lists the dead letters that are not redriven or discarded, in each partition the newest first.
     ///
     /// Each request searches a limited part of the dead-letter topic, so a page can be empty although
-    /// `next` is not `null`. Records that others have written there are left out.
+    /// `next` is not `null`. Records that others have written there are left out, and so are the dead
+    /// letters of former topics that you may not describe.
     LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
     call: ListDeadLetters,
     audit: InspectQueue,
@@ -64,7 +65,11 @@ async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem
         selector: search.selector,
         page: search.page,
     };
-    let page = search.queue.at_owner(request, command).await?;
+    let queue = &search.queue;
+    let mut page = queue.at_owner(request, command).await?;
+    queue
+        .retain_visible(request, &mut page.items, |it| &it.origin.at.topic)
+        .await?;
     let dead_letters = page.items.into_iter().map(|found| ListedDeadLetter {
         partition: ApiPartition(found.position.at.partition),
         offset: ApiOffset(found.position.offset),
@@ -153,7 +158,7 @@ async fn take(
     action: DeadLetterAction,
 ) -> Result<TakenDeadLetters, Problem> {
     let is_preview = bulk.is_preview;
-    let selection = for_event(&bulk.selector);
+    let selector = bulk.selector.clone();
     request.note_selection(|| for_audit(&bulk.selector, is_preview));
     let command = TakeDeadLetters {
         request: bulk,
@@ -161,7 +166,7 @@ async fn take(
     };
     let taken = queue.at_owner(request, command).await?;
     if !is_preview {
-        note_taken(request, &queue, action, taken.count, &selection);
+        note_taken(request, &queue, action, taken.count, &selector);
     }
     Ok(taken)
 }
@@ -171,7 +176,7 @@ fn note_taken(
     queue: &RequestedQueue,
     action: DeadLetterAction,
     count: u64,
-    selection: &str,
+    selector: &Selector,
 ) {
     if count == 0 {
         return;
@@ -180,11 +185,8 @@ fn note_taken(
         DeadLetterAction::Redrive => (EventKind::DeadLettersRedriven, "redriven"),
         DeadLetterAction::Discard => (EventKind::DeadLettersDiscarded, "discarded"),
     };
-    queue.note_event(
-        request,
-        kind,
-        &format!("{verb} {count} of its dead letters, {selection}"),
-    );
+    let action = format!("{verb} {count} of its dead letters");
+    queue.note_event(request, kind, deed_with(&action, selector));
 }
 
 operation! {

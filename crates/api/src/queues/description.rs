@@ -13,6 +13,7 @@ use sluice_types::{DeliveryRate, QueueSpec};
 use super::RequestedQueue;
 use super::command::{ToQueue, Viewers, run_on_queue_thread};
 use super::push::{ask_pushers, push_description};
+use crate::admin::scope::Scope;
 use crate::prelude::*;
 use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::StatusQuery;
@@ -92,11 +93,11 @@ pub(super) async fn describe_queue(
         push_description(name, spec, &pushers, may_read(request, &spec.topics))
     };
     let (push, status) = futures::join!(push, status);
-    Reply::json(&queue_description(request, name, spec, status, push))
+    Reply::json(&queue_description(request, name, spec, status, push).await)
 }
 
 /// Describes a queue as the caller may see it. `status` is `None` if its owner has not responded.
-pub(crate) fn queue_description(
+pub(crate) async fn queue_description(
     request: &RequestContext,
     name: &QueueName,
     spec: &QueueSpec,
@@ -111,8 +112,34 @@ pub(crate) fn queue_description(
         if !may_read(request, &status.topics) {
             figures.redact();
         }
+        retain_topics(&mut figures, &spec.topics);
     }
-    let setup = QueueSetup {
+    let has_worker = figures.stuck.iter().any(|it| it.worker.is_some());
+    if has_worker && !Scope::under_any_rules(request).sees_workers(name).await {
+        for stuck in &mut figures.stuck {
+            stuck.worker = None;
+        }
+    }
+    let setup = queue_setup(name, spec, node, push);
+    QueueDescription { setup, figures }
+}
+
+/// The figures can be older or newer than the topics for which the caller was checked.
+fn retain_topics(figures: &mut QueueFigures, topics: &BTreeSet<TopicName>) {
+    figures.blocked_keys.retain(|it| topics.contains(&it.topic));
+    figures.stuck.retain(|it| topics.contains(&it.topic));
+    figures
+        .oldest_in_flight
+        .take_if(|it| !topics.contains(&it.topic));
+}
+
+pub(super) fn queue_setup(
+    name: &QueueName,
+    spec: &QueueSpec,
+    node: Option<NodeName>,
+    push: Option<PushDescription>,
+) -> QueueSetup {
+    QueueSetup {
         alert_after_ms: spec.alert_after_ms,
         backoff_ms: spec.retry.backoff_ms,
         dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
@@ -132,8 +159,7 @@ pub(crate) fn queue_description(
         tenant_rate_per_second: spec.tenant_limits.rate.map(DeliveryRate::per_second),
         tenant_max_in_flight: spec.tenant_limits.max_in_flight.map(u32::from),
         topics: spec.topics.clone(),
-    };
-    QueueDescription { setup, figures }
+    }
 }
 
 /// The command to return the status of a queue, with a depth that Kafka has just reported if it

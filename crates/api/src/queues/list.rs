@@ -72,7 +72,7 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
         let push = push_description(&name, &spec, &reports.pushers, may_read);
         let rate = reports.rates.get(&name);
         queues.push(InspectedQueue {
-            description: queue_description(request, &name, &spec, status, push),
+            description: queue_description(request, &name, &spec, status, push).await,
             finished_per_second: rate.map(|rate| rate.finished),
             failed_per_second: rate.map(|rate| rate.failed),
         });

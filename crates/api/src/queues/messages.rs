@@ -7,6 +7,7 @@ use sluice_api_types::queues::{
     RejectAtRequest,
 };
 use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder};
+use sluice_monitor::Deed;
 use sluice_queues::{InspectedMessage, Intervention, MessageState, Selector, ShownRecord};
 use tokio::time::timeout_at;
 
@@ -150,7 +151,11 @@ async fn record_as_json(
 }
 
 async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem> {
-    let page = input.queue.at_owner(request, input.command).await?;
+    let queue = &input.queue;
+    let mut page = queue.at_owner(request, input.command).await?;
+    queue
+        .retain_visible(request, &mut page.items, |it| &it.position.at.topic)
+        .await?;
     let rights = request.schema_rights();
     let encoder = request.state().record_encoder.for_reader(rights);
     let mut messages = Vec::new();
@@ -190,7 +195,11 @@ async fn intervene(
     };
     let result = queue.at_owner(request, command).await?;
     if result.applied {
-        queue.note_event(request, kind, &format!("{verb} {shown}"));
+        let deed = Deed {
+            phrase: format!("{verb} {shown}"),
+            topics: [shown.topic.0].into(),
+        };
+        queue.note_event(request, kind, deed);
     }
     Reply::json(&result)
 }

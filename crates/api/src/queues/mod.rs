@@ -50,11 +50,15 @@ use std::collections::BTreeSet;
 
 use sluice_api_types::admin::EventKind;
 use sluice_cluster::ClockQuery;
-use sluice_cluster::queues::{CapacityQuery, FinishQuery, KnownQueue, QueueAccess, StatusQuery};
+use sluice_cluster::queues::{
+    CapacityQuery, Error as QueueError, FinishQuery, KnownQueue, QueueAccess, StatusQuery,
+};
+use sluice_monitor::Deed;
 use sluice_types::QueueSpec;
 use tracing::Span;
 
 use self::command::{ListRemovedTopics, Senders, ToQueue, WorkersOrManagers};
+use crate::admin::scope::Scope;
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
@@ -310,16 +314,42 @@ impl RequestedQueue {
         };
         let queues = &request.state().queues;
         let deadline = request.times().work_deadline;
-        Ok(queues
-            .authorize(&self.name, &spec, self.access, request.caller(), deadline)
-            .await?)
+        let authorizing =
+            queues.authorize(&self.name, &spec, self.access, request.caller(), deadline);
+        authorizing.await.map_err(|error| match error {
+            // Its own text would name the topic.
+            QueueError::AccessDenied(_) => {
+                let detail = "The queue may still have messages of a former topic that you may not read. Only a principal that may read that topic can do this.";
+                Problem::new(Code::AccessDenied, detail)
+            }
+            error => error.into(),
+        })
     }
 
-    /// Adds an event for the console. `deed` is a verb phrase such as `purged it`.
-    fn note_event(&self, request: &RequestContext, kind: EventKind, deed: &str) {
+    /// Removes the items of former topics that the caller may not know. Dead letters outlast their topic's
+    /// time in the queue.
+    async fn retain_visible<T>(
+        &self,
+        request: &RequestContext,
+        items: &mut Vec<T>,
+        topic_of: fn(&T) -> &TopicName,
+    ) -> Result<(), Problem> {
+        let scope = Scope::under_any_rules(request);
+        let mut hidden = BTreeSet::new();
+        for topic in BTreeSet::from_iter(items.iter().map(topic_of)) {
+            if !scope.sees_topics_in_queue(&self.name, [topic]).await? {
+                hidden.insert(topic.clone());
+            }
+        }
+        items.retain(|item| !hidden.contains(topic_of(item)));
+        Ok(())
+    }
+
+    /// Adds an event for the console.
+    fn note_event(&self, request: &RequestContext, kind: EventKind, deed: impl Into<Deed>) {
         let principal = request.caller().principal().map(|it| &it.name);
         let monitor = &request.state().monitor;
-        monitor.note_queue_action(&self.name, kind, principal, deed);
+        monitor.note_queue_action(&self.name, kind, principal, deed.into());
     }
 
     /// Returns the rights for the name, for the topics of the queue, and for those that the
@@ -334,17 +364,17 @@ impl RequestedQueue {
     }
 }
 
-/// Adds the event for a change in the registry. `deed` is a verb phrase such as `paused it`.
+/// Adds the event for a change in the registry.
 fn note_change(
     request: &RequestContext,
     name: &QueueName,
     revision: sluice_raft::QueueRevision,
     kind: EventKind,
-    deed: &str,
+    deed: impl Into<Deed>,
 ) {
     let principal = request.caller().principal().map(|it| &it.name);
     let monitor = &request.state().monitor;
-    monitor.note_queue_change(name, revision, kind, principal, deed);
+    monitor.note_queue_change(name, revision, kind, principal, deed.into());
 }
 
 /// The JSON body of a request that manages a queue.

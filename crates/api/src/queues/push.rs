@@ -97,6 +97,10 @@ pub(crate) fn push_description(
         found.max_by_key(|(_, status)| (status.state != PushState::Starting, status.in_flight));
     let (node, status) = found.unzip();
     let status = status.cloned().unwrap_or_default();
+    // The caller's rights were not checked for a topic that was taken out since.
+    let last_failure = status
+        .last_failure
+        .filter(|it| spec.topics.contains(&it.at.topic));
     Some(PushDescription {
         url: push.url.clone(),
         secret: push.secret.clone(),
@@ -121,9 +125,8 @@ pub(crate) fn push_description(
             ..it
         }),
         slowed_tenants: status.slowed_tenants,
-        last_failure: status.last_failure.map(|it| PushFailure {
-            // The caller's rights were not checked for a topic that was taken out since.
-            response: (may_read && spec.topics.contains(&it.at.topic)).then_some(it.response),
+        last_failure: last_failure.map(|it| PushFailure {
+            response: may_read.then_some(it.response),
             topic: ApiTopicName(it.at.topic),
             partition: ApiPartition(it.at.partition),
             offset: ApiOffset(it.offset),

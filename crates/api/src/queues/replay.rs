@@ -141,7 +141,7 @@ async fn replay(
     };
     if !body.dry_run && !status.is_repeated {
         let deed = format!("started the replay {}", status.id);
-        queue.note_event(request, EventKind::ReplayStarted, &deed);
+        queue.note_event(request, EventKind::ReplayStarted, deed.as_str());
     }
     Reply::json(&describe(status))
 }
@@ -206,7 +206,7 @@ async fn stop(
     request.note_selection(|| json!({"replay": id}));
     let status = queue.on_whole_queue(request, StopReplay(id)).await?;
     let deed = format!("stopped the replay {}", status.id);
-    queue.note_event(request, EventKind::ReplayStopped, &deed);
+    queue.note_event(request, EventKind::ReplayStopped, deed.as_str());
     Reply::json(&describe(status))
 }
 

@@ -29,7 +29,7 @@ async fn retry(
     let retried = queue.on_whole_queue(request, RetryNow).await?;
     if retried > 0 {
         let deed = format!("ended the backoff of {retried} of its messages");
-        queue.note_event(request, EventKind::MessagesRetried, &deed);
+        queue.note_event(request, EventKind::MessagesRetried, deed.as_str());
     }
     Reply::json(&RetryResult { retried })
 }

@@ -6,6 +6,7 @@ use sluice_access::schema_rights;
 use sluice_api_types::queues::{
     After, BinaryKey, Bound, Key, RecordPosition, RecordTime, integer, parse_time,
 };
+use sluice_monitor::Deed;
 use sluice_queues::{
     CallerSchemas, JobPosition, PageRequest, Position, PreviewBound, SearchCursor, SelectedKey,
     Selector, ShownKey,
@@ -213,8 +214,20 @@ pub(super) fn for_audit(selector: &Selector, is_dry_run: bool) -> Value {
     shown
 }
 
+/// Describes an action on selected messages for an event. `action` is a verb phrase.
+pub(super) fn deed_with(action: &str, selector: &Selector) -> Deed {
+    let job = selector.job.as_ref();
+    Deed {
+        phrase: format!("{action}, {}", for_event(selector)),
+        topics: job
+            .map(|job| job.position.at.topic.clone())
+            .into_iter()
+            .collect(),
+    }
+}
+
 /// Describes a selector for an event. Its readers need no right to records, so it quotes no values.
-pub(super) fn for_event(selector: &Selector) -> String {
+fn for_event(selector: &Selector) -> String {
     if let Some(job) = &selector.job {
         let Position { at, offset } = &job.position;
         return format!("at {}/{}/{offset}", at.topic, at.partition);

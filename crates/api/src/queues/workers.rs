@@ -56,7 +56,7 @@ async fn list(
         merged.entry(worker.id.clone()).or_default().add(worker);
     }
     let mut workers = Vec::from_iter(merged.into_values());
-    scope.retain_workers(&name, &mut workers);
+    scope.retain_workers(&name, &mut workers).await;
     workers.truncate(MAX_LISTED);
     Ok(WorkerList {
         workers,

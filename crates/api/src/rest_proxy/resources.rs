@@ -149,6 +149,7 @@ async fn find_group<'a>(
         && request.caller().has_enforced_rules()
     {
         let scope = Scope::under_any_rules(request);
+        scope.ask_about_members(&group.members).await?;
         let registry = request.state().monitor.registry();
         let sessions = registry.sessions_by_instance_id(id);
         let visible = group.members.into_iter().filter_map(|member| {

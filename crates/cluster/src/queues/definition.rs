@@ -392,7 +392,7 @@ impl ClusterQueues {
         } = self.0.registry.queue(name);
         match status {
             QueueStatus::Active(spec) => {
-                self.authorize(name, &spec, QueueAccess::Manage, caller, deadline)
+                self.authorize_deletion(name, &spec, caller, deadline)
                     .await?;
                 Ok(KnownQueue { revision, spec })
             }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::{Caller, RequiredRights};
+use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::{Admin, TopicSettings};
 use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_runtime::Deadline;
-use sluice_types::{KafkaIdentity, QueueName, QueueSpec, TopicName};
+use sluice_types::{KafkaIdentity, QueueGroup, QueueName, QueueSpec, TopicName};
 use tokio::time::Instant;
 
 use super::{ClusterQueues, Error, KnownQueue};
@@ -146,6 +147,28 @@ impl ClusterQueues {
         Ok(check.is_allowed)
     }
 
+    /// Returns whether the access rules and Kafka let the caller work on a queue or manage it.
+    ///
+    /// # Errors
+    /// If Kafka cannot check the ACLs of the caller's Kafka user.
+    pub async fn may_work_or_manage(
+        &self,
+        name: &QueueName,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<bool, Error> {
+        let Some(KnownQueue { spec, .. }) = self.lookup(name) else {
+            return Ok(false);
+        };
+        let allows = |access: QueueAccess| caller.has_rights(&access.rights(name, &spec.topics));
+        if !allows(QueueAccess::Work) && !allows(QueueAccess::Manage) {
+            return Ok(false);
+        }
+        let admin = self.admin_for(caller, deadline);
+        let refused = refusal(admin.as_ref(), name, &spec, AclOperation::Read).await?;
+        Ok(refused.is_none())
+    }
+
     /// Returns `None` if the caller has no Kafka user.
     fn admin_for(&self, caller: &Caller, deadline: Deadline) -> Option<Admin<'_>> {
         let identity = KafkaIdentity::shared(Some(caller.kafka_user()?.clone()));
@@ -207,6 +230,26 @@ impl ClusterQueues {
             authorized.insert(key, Instant::now());
         }
         Ok(caller.check(&QueueAccess::Work.rights(name, &known.spec.topics))?)
+    }
+
+    /// Checks that the access rules and Kafka allow the caller to delete a queue. The node removes the
+    /// offsets of its group, which Kafka allows only a user with `Delete` on that.
+    pub(super) async fn authorize_deletion(
+        &self,
+        name: &QueueName,
+        spec: &QueueSpec,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        self.authorize(name, spec, QueueAccess::Manage, caller, deadline)
+            .await?;
+        let removes_offsets = spec.group == QueueGroup::Own;
+        if let Some(admin) = self.admin_for(caller, deadline).filter(|_| removes_offsets) {
+            admin
+                .require_group_acl(name.group(), GroupAcl::Delete)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Checks that the access rules and Kafka allow the caller to give a queue this configuration.

@@ -21,6 +21,7 @@ const TTL: Duration = Duration::from_secs(20);
 pub enum GroupAcl {
     Describe,
     Read,
+    Delete,
 }
 
 /// What Kafka has allowed one account, and when. A refusal is not stored, so a new ACL counts at once.
@@ -57,6 +58,7 @@ impl Admin<'_> {
         let (is_allowed, verb) = match acl {
             GroupAcl::Describe => (self.may_describe_group(group.as_str()).await?, "describe"),
             GroupAcl::Read => (self.may_read_group(group.as_str()).await?, "read in"),
+            GroupAcl::Delete => (self.may_delete_group(group.as_str()).await?, "delete"),
         };
         if !is_allowed {
             let reason = format!("the user may not {verb} the group {group}");

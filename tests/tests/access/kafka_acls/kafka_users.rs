@@ -308,6 +308,12 @@ async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
         .configure(json!({"start": "latest"}))
         .await
         .expect(200);
+    expect_denied(queue.delete().await);
+    let group = Resource::Group(queue.name());
+    kafka
+        .allow("alice", &[AclOperation::Delete], group)
+        .await
+        .unwrap();
     queue.delete().await.expect(204);
 }
 

@@ -1,6 +1,6 @@
 //! Sends a request to every route of both ports: without a credential, with a wrong one, with that
 //! of another principal, and with the right one. The routes come from `/openapi.json`, which
-//! another test keeps equal to the route table. So a new route fails here until [`call_of`] knows
+//! another test keeps equal to the route table. So a new route fails here until [`usage_of`] knows
 //! it.
 
 use reqwest::Method;
@@ -69,19 +69,11 @@ impl TriedNode for NodeWithRules {
     }
 }
 
-/// Returns how to call a route. `topic` is one of `billing`. A session in the path belongs to
-/// `owner`.
-pub(super) async fn call_of(
-    node: &impl TriedNode,
-    owner: &str,
-    method: &str,
-    path: &str,
-    topic: &str,
-) -> RouteCall {
+/// Returns who can use a route, with which status it then responds, and a body for it.
+pub(super) fn usage_of(method: &str, path: &str, topic: &str) -> (Access, u16, Value) {
     use Access::{Admin, EveryPrincipal, Owner, Public, WithRights};
-    let billing = node.client("billing");
     let one_record = json!({"records": [{"value": 1}]});
-    let (access, status, mut body) = match (method, path) {
+    match (method, path) {
         (
             "GET",
             "/" | "/health" | "/livez" | "/readyz" | "/openapi.json" | "/docs" | "/console",
@@ -91,7 +83,7 @@ pub(super) async fn call_of(
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("GET" | "OPTIONS", "/api/topics/{topic}/ingest") => (Public, 200, json!(null)),
         ("POST", "/api/topics/{topic}/ingest") => (WithRights, 200, json!({"any": "body"})),
-        ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
+        ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record),
         ("GET", "/api/topics/{topic}") => (WithRights, 200, json!(null)),
         ("POST", "/api/topics") => (WithRights, 201, json!({"topic": unique("billing.new")})),
         ("PATCH", "/api/topics/{topic}") => (WithRights, 200, json!({"partitions": 2})),
@@ -221,7 +213,20 @@ pub(super) async fn call_of(
         ("DELETE", "/api/cluster/nodes/{name}") => (Admin("operator"), 409, json!(null)),
         ("POST", "/api/cluster/nodes/{name}/undrain") => (Admin("operator"), 204, json!(null)),
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
-    };
+    }
+}
+
+/// Returns how to call a route. `topic` is one of `billing`. A session in the path belongs to
+/// `owner`.
+pub(super) async fn call_of(
+    node: &impl TriedNode,
+    owner: &str,
+    method: &str,
+    path: &str,
+    topic: &str,
+) -> RouteCall {
+    let (access, status, mut body) = usage_of(method, path, topic);
+    let billing = node.client("billing");
     let group = unique("billing-group");
     if (method, path) == ("DELETE", "/api/groups/{group}") || path.ends_with("/lag") {
         let kafka = node.kafka().await;
@@ -271,6 +276,7 @@ pub(super) async fn call_of(
     }
     if path.contains("{requestId}") {
         let owner = node.client(owner);
+        let one_record = json!({"records": [{"value": 1}]});
         let produced = owner.produce(topic, &[("async", "true")], one_record);
         let produced = produced.await.expect(202);
         path = path.replace("{requestId}", produced.str_field("requestId"));

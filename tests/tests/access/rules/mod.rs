@@ -4,6 +4,7 @@
 //! every_route.rs     each route of both ports, asked by everybody
 //! every_route_with_logins.rs  the same for Kafka logins, without any rules
 //! forwarded.rs       both through a node that is not the owner
+//! former_topics.rs   and after sessions and queues have changed their topics
 //! filters.rs         roles that allow only some records of a topic, and tickets
 //! session_ids.rs     each principal has its own ids, and operators see the full ones
 //! placeholders.rs    one role gives each team its own names
@@ -32,6 +33,7 @@ mod every_route;
 mod every_route_with_logins;
 mod fair_shares;
 mod filters;
+mod former_topics;
 mod forwarded;
 mod kafka_clients;
 mod kafka_quotas;

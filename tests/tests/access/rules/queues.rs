@@ -218,7 +218,7 @@ async fn a_manager_cannot_read_or_end_the_messages_of_a_denied_topic_that_was_ta
         manager.delete().await,
     ] {
         let problem = refused.expect_problem(403, "access_denied");
-        assert_eq!(problem["missing"], json!([{"read": secret}]));
+        assert!(!problem.text.contains(&secret), "{}", problem.text);
     }
     let range = json!({"topic": secret, "partition": 0, "offset": 0, "until_offset": 9});
     let position = json!({"topic": secret, "partition": 0, "offset": 0});

@@ -13,13 +13,14 @@
 //! the sessions with the same user, those of other users that `acls.rs` allows, and the queues that Kafka
 //! lets its user describe. Where something is hidden in one of its groups, it learns that much.
 //!
-//! This file selects the rows, before they are counted or paged. `kinds.rs` says which kinds of alerts
-//! and events a team can get, and `redact.rs` which fields. Both list everything, so a new kind or field
-//! does not compile until somebody has decided about it.
+//! This file selects the rows, before they are counted or paged. `topics.rs` decides about the topics that
+//! a row names, `kinds.rs` says which kinds of alerts and events a team can get, and `redact.rs` which
+//! fields. These two list everything, so a new kind or field does not compile until somebody has decided about it.
 
 mod acls;
 mod kinds;
 mod redact;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ use kinds::Subject;
 pub(crate) use redact::Redact;
 use sluice_api_types::admin::{Alert, Event, GroupReading, Severity};
 use sluice_api_types::queues::Worker;
+use topics::TopicAcls;
 
 /// How long Kafka may take to say what a user may see.
 const ACL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +57,7 @@ pub(crate) struct Scope {
     acls: Acls,
     /// Whether Kafka had to be asked for the ACLs, and has not responded.
     lacks_acls: bool,
+    topic_acls: TopicAcls,
 }
 
 /// A recent group, as far as a caller sees it.
@@ -105,7 +108,9 @@ fn needs_acls(team: &Caller, session: &RecentSession) -> bool {
 
 /// Returns whether a team may see a member of a group that is not a session, with its address.
 fn team_sees_native(team: &Caller, assignment: &Partitions) -> bool {
-    assignment.iter().any(|at| team.can_read(&at.topic))
+    assignment
+        .iter()
+        .any(|at| team.can_read(&at.topic, TopicAcl::LeftToKafka))
 }
 
 impl Scope {
@@ -169,6 +174,7 @@ impl Scope {
             team,
             acls: Acls::default(),
             lacks_acls: false,
+            topic_acls: TopicAcls::default(),
         }
     }
 
@@ -180,6 +186,7 @@ impl Scope {
         if let Some(team) = &mut self.team {
             *team = self.state.access.update_rights(team)?;
         }
+        self.topic_acls = TopicAcls::default();
         self.require_enforced_rules()
     }
 
@@ -222,11 +229,6 @@ impl Scope {
         } else {
             Arc::new(asking.await)
         }
-    }
-
-    pub(crate) fn sees_topic(&self, topic: &TopicName) -> bool {
-        let team = self.team.as_ref();
-        team.is_none_or(|team| team.can_read_some(topic))
     }
 
     /// Returns whether the caller may ask about a group. What it then sees depends on the sessions.
@@ -347,7 +349,9 @@ impl Scope {
     /// A team always asks as its own, which can be the node's, so that the ACLs of that one apply.
     pub(crate) fn reading_of(&self, id: &GroupId) -> GroupReading {
         let mut reading = self.group(id).map(|it| it.reading).unwrap_or_default();
-        reading.topics.retain(|topic| self.sees_topic(topic));
+        reading
+            .topics
+            .retain(|topic| self.may_ask_kafka_about(topic));
         if let Some(team) = &self.team {
             reading.kafka_user = team.kafka_user().cloned();
         } else {
@@ -383,7 +387,8 @@ impl Scope {
     }
 
     /// Returns a member of a group with the partitions that the caller sees. Returns `None` if it is a
-    /// hidden session or another hidden client, or has only hidden partitions.
+    /// hidden session or another hidden client, or has only hidden partitions. For a Kafka user, all are
+    /// hidden before [`ask_about_members`](Self::ask_about_members).
     pub(crate) fn member(
         &self,
         mut member: MemberDescription,
@@ -399,7 +404,9 @@ impl Scope {
         }
         let had_partitions = !member.partitions.is_empty();
         let visible = member.partitions.iter();
-        let visible: Partitions = visible.filter(|at| self.sees_topic(&at.topic)).collect();
+        let visible: Partitions = visible
+            .filter(|at| self.may_ask_kafka_about(&at.topic) && self.may_describe(&at.topic))
+            .collect();
         if had_partitions && visible.is_empty() {
             return None;
         }
@@ -449,22 +456,25 @@ impl Scope {
         })
     }
 
-    /// Removes the workers of other principals, unless the caller could work on the queue or manage
-    /// it. A right to view all queues must not reveal the addresses of all teams.
-    pub(crate) fn retain_workers(&self, name: &QueueName, workers: &mut Vec<Worker>) {
+    /// Returns whether the caller sees the workers of other principals: if it could work on the queue or
+    /// manage it. A right to view all queues must not reveal the addresses of all teams.
+    pub(crate) async fn sees_workers(&self, name: &QueueName) -> bool {
         let Some(team) = &self.team else {
-            return;
+            return true;
         };
-        let sees_all = self.state.queues.lookup(name).is_some_and(|known| {
-            let allows = |access: QueueAccess| {
-                let required = access.rights(name, &known.spec.topics);
-                team.has_rights(&required)
-            };
-            allows(QueueAccess::Work) || allows(QueueAccess::Manage)
-        });
-        // Every Kafka login has these rights.
-        let sees_all = sees_all && !team.has_kafka_login();
-        workers.retain(|worker| sees_all || self.is_principal(worker.id.principal.as_ref()));
+        if team.kafka_user().is_some() && !self.state.monitor.reaches_kafka() {
+            return false;
+        }
+        let deadline = Deadline::after(ACL_TIMEOUT);
+        let asking = self.state.queues.may_work_or_manage(name, team, deadline);
+        asking.await.unwrap_or(false)
+    }
+
+    pub(crate) async fn retain_workers(&self, name: &QueueName, workers: &mut Vec<Worker>) {
+        let is_own = |worker: &Worker| self.is_principal(worker.id.principal.as_ref());
+        if !workers.iter().all(is_own) && !self.sees_workers(name).await {
+            workers.retain(is_own);
+        }
     }
 
     /// Selects from the alerts of the cluster, and keeps their order. A team gets one alert in place
@@ -491,7 +501,7 @@ impl Scope {
                 },
                 (None, None, _) => false,
             };
-            if is_visible {
+            if is_visible && self.sees_topics_of(alert, &groups).await? {
                 visible.push(alert.clone());
             } else if alert.queue.is_none() && alert.severity != Severity::Info {
                 with_hidden.extend(&alert.group_id);
@@ -509,6 +519,22 @@ impl Scope {
         visible.extend(alert_in_place_of_hiding(all));
         visible.sort_by_key(|alert| alert.severity);
         Ok(visible)
+    }
+
+    /// An alert can be older than the topics of its session or queue, or name those of other members.
+    async fn sees_topics_of(
+        &self,
+        alert: &Alert,
+        groups: &BTreeMap<GroupId, VisibleGroup>,
+    ) -> Result<bool, Problem> {
+        if let Some(queue) = &alert.queue {
+            return self.sees_topics_in_queue(queue, &alert.topics).await;
+        }
+        let group = alert.group_id.as_ref().and_then(|id| groups.get(id));
+        let is_shown =
+            |topic: &TopicName| group.is_some_and(|it| it.reading.topics.contains(topic));
+        let others = alert.topics.iter().filter(|topic| !is_shown(topic));
+        self.may_describe_all(others.collect()).await
     }
 
     /// Returns the newest `limit` events that match and whose numbers are above `after`, the oldest
@@ -564,14 +590,32 @@ impl Scope {
             // The session may have read other topics then, or another one may have had its id.
             Subject::Session(id) => {
                 self.sees_session_id(id)
-                    && topics_of(event).all(|topic| team.can_read(topic))
+                    && self.sees_group_of(team, id, event)
                     && RecentSession::of_end(event).is_none_or(|ended| self.team_sees(team, &ended))
+                    && self.may_read_all(topics_of(event).collect()).await?
             }
             // Kafka can no longer say whether a user could see a deleted group.
             Subject::Group => team.kafka_user().is_none(),
-            Subject::Queue(name) => self.sees_queue(name).await?,
+            Subject::Queue(name) => {
+                self.sees_queue(name).await?
+                    && (is_own || self.sees_topics_in_queue(name, &event.topics).await?)
+            }
             Subject::Cluster => false,
         })
+    }
+
+    /// Returns whether a team that sees the session with this id may also know the group of its event.
+    fn sees_group_of(&self, team: &Caller, id: &ConsumerId, event: &Event) -> bool {
+        let monitor = &self.state.monitor;
+        let is_in = |group: &GroupId| match monitor.registry().lookup(id) {
+            Some(session) => session.spec.group_id == *group,
+            None => {
+                let last = monitor.events().latest_of(id);
+                last.is_some_and(|last| last.group_id == event.group_id)
+            }
+        };
+        let group = event.group_id.as_ref();
+        team.kafka_user().is_none() || group.is_some_and(|it| self.acls.lists(it) || is_in(it))
     }
 }
 

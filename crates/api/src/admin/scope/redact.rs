@@ -62,6 +62,8 @@ impl Redact for Alert {
             consumer_id: _,
             principal,
             failed_record: _,
+            // `Scope::alerts` has checked them.
+            topics: _,
             message_detail,
         } = self;
         nodes.clear();

@@ -12,7 +12,7 @@ use serde_json::json;
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{
     AccessFile, ApiClient, ApiResult, SharedFixture, TestCluster, TestClusterBuilder, TestKafka,
-    TestNode, TestNodeBuilder, unique,
+    TestNode, TestNodeBuilder, TestQueue, unique,
 };
 
 use super::{expect_denied, kafka};
@@ -155,6 +155,40 @@ async fn a_login_needs_an_encrypted_connection_and_the_admin_port_needs_none() {
         .call(Method::GET, "/metrics", ())
         .await
         .expect(200);
+}
+
+#[tokio::test]
+async fn a_login_needs_the_acl_delete_to_remove_the_offsets_of_a_queue() {
+    let kafka = kafka().await;
+    let node = shared_node().await;
+    let team = add_team(kafka).await;
+    let name = unique("jobs");
+    let group = Resource::Group(&name);
+    kafka
+        .allow(&team, &[AclOperation::Read], group)
+        .await
+        .unwrap();
+    let letters = Resource::TopicsWithPrefix(&name);
+    kafka
+        .allow(&team, &[AclOperation::All], letters)
+        .await
+        .unwrap();
+    let queue = TestQueue::named(&login(&node.client(), &team), &name, &[&team]);
+    queue.configure(json!({})).await.expect(200);
+
+    let refused = expect_denied(queue.delete().await);
+    assert!(
+        refused.text.to_lowercase().contains("delete"),
+        "{}",
+        refused.text
+    );
+    queue.describe().await.expect(200);
+
+    kafka
+        .allow(&team, &[AclOperation::Delete], group)
+        .await
+        .unwrap();
+    queue.delete().await.expect(204);
 }
 
 #[tokio::test]

@@ -1,17 +1,44 @@
 //! Gives rights to the users that send their own Kafka login. Sluice acts as such a user, so Kafka's
 //! ACLs decide, and the rules need only say what goes beyond them or limits them.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::dangerous::insecure_decode_claims;
+use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use sluice_types::{KafkaUserName, PrincipalName, Timestamp};
+use sluice_types::{KafkaUserName, Principal, PrincipalName, Timestamp, TokenClaims};
 
 use crate::key::contains_key;
 use crate::{Mistake, Mistakes, Mode, RoleRights, Rules};
 
 /// The name that stands where other principals have their issuer.
 pub(crate) const LOGIN_ISSUER: &str = "kafka";
+
+/// The claims that differ between two tokens of one client: times, and the ids of tokens and of sessions
+/// at the identity provider. `aio`, `rh` and `uti` are Entra ID's, and the last two are Cognito's.
+const CHANGING_CLAIMS: [&str; 15] = [
+    "exp",
+    "iat",
+    "nbf",
+    "auth_time",
+    "jti",
+    "sid",
+    "session_state",
+    "nonce",
+    "at_hash",
+    "c_hash",
+    "aio",
+    "rh",
+    "uti",
+    "origin_jti",
+    "event_id",
+];
+
+/// Where a login's principal has the hash of its token's other claims. Sessions are stored with it.
+const CLAIMS_HASH: &str = "kafka token";
 
 /// Everything about which Kafka's ACLs can decide. They do not cover schemas or the admin port.
 static ROLE_OF_ACLS: LazyLock<Arc<RoleRights>> = LazyLock::new(|| {
@@ -100,11 +127,23 @@ impl Rules {
     }
 
     /// Returns the Kafka user of a principal, if it is that of a Kafka login.
-    pub(crate) fn login_user(&self, name: &PrincipalName) -> Option<KafkaUserName> {
-        let username = name.as_str().strip_prefix(PrincipalName::LOGIN_PREFIX)?;
-        self.accepts_kafka_logins()
-            .then(|| KafkaUserName::of_login(username))
+    pub(crate) fn login_user(&self, principal: &Principal) -> Option<KafkaUserName> {
+        kafka_user_of_login(principal).filter(|_| self.accepts_kafka_logins())
     }
+}
+
+/// Returns the name under which a login shares Kafka clients; `None` for other principals.
+///
+/// Kafka does not tell a client its principal. A broker can take that from any claim of a token, and
+/// the rights from others, such as groups. So tokens are one user only if their claims agree.
+pub fn kafka_user_of_login(principal: &Principal) -> Option<KafkaUserName> {
+    let name = principal.name.as_str();
+    let username = name.strip_prefix(PrincipalName::LOGIN_PREFIX)?;
+    let Some(hash) = principal.claims.get(CLAIMS_HASH).and_then(BTreeSet::first) else {
+        return Some(KafkaUserName::of_login(username));
+    };
+    // No name has a control character, so no user with a password gets the same result.
+    Some(KafkaUserName::of_login(&format!("{username}.\n{hash}")))
 }
 
 /// Returns the role that a Kafka login has besides these. It has none as soon as one of them says
@@ -117,18 +156,36 @@ pub(crate) fn role_of_acls(roles: &[&Arc<RoleRights>]) -> Option<&'static Arc<Ro
     (!roles.iter().any(names_something)).then(|| &*ROLE_OF_ACLS)
 }
 
-/// Returns the user that a token for Kafka names in `claim`, and when the token expires. Both can be
-/// trusted only after Kafka has accepted the token.
-pub fn read_kafka_token(token: &str, claim: &str) -> Option<(String, Timestamp)> {
-    let claims = insecure_decode_claims::<Value>(token).ok()?;
-    let user = claims.get(claim)?.as_str()?;
-    let seconds = claims.get("exp")?.as_f64()?;
-    let end = Timestamp::from_millis((seconds * 1_000.0) as i64);
-    Some((user.to_owned(), end))
+/// What a token for Kafka says. It can be trusted only after Kafka has accepted the token.
+pub struct KafkaToken {
+    pub user: String,
+    pub end: Timestamp,
+    /// What its principal must keep for [`kafka_user_of_login`].
+    pub claims: TokenClaims,
+}
+
+impl KafkaToken {
+    /// Reads a JWT that names its user in `claim`.
+    pub fn read(token: &str, claim: &str) -> Option<Self> {
+        let mut claims = insecure_decode_claims::<Value>(token).ok()?;
+        let user = claims.get(claim)?.as_str()?.to_owned();
+        let seconds = claims.get("exp")?.as_f64()?;
+        claims
+            .as_object_mut()?
+            .retain(|name, _| !CHANGING_CLAIMS.contains(&name.as_str()));
+        claims.sort_all_objects();
+        let hash = URL_SAFE_NO_PAD.encode(digest(&SHA256, claims.to_string().as_bytes()));
+        Some(Self {
+            user,
+            end: Timestamp::from_millis((seconds * 1_000.0) as i64),
+            claims: [(CLAIMS_HASH.to_owned(), [hash].into())].into(),
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use sluice_types::{CredentialKind, TopicName};
 
     use super::*;
@@ -137,7 +194,7 @@ mod tests {
 
     fn alice(rules: &Rules) -> Option<Caller> {
         let sender = IdentifiedSender {
-            principal: sluice_types::Principal::named("kafka/alice".parse().unwrap()),
+            principal: Principal::named("kafka/alice".parse().unwrap()),
             credential: CredentialKind::KafkaLogin,
         };
         Caller::of_sender(Some(rules), Some(sender))
@@ -188,6 +245,34 @@ mod tests {
             ];
             assert_eq!(allowed, expected, "{role}");
             assert_eq!(caller.kafka_user(), Some(&KafkaUserName::of_login("alice")));
+        }
+    }
+
+    #[test]
+    fn tokens_are_one_kafka_user_only_if_their_claims_agree_apart_from_times_and_ids() {
+        let user = |claims: &str| {
+            let parts = [r#"{"alg":"RS256"}"#, claims, "signature"];
+            let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+            let principal = Principal {
+                claims: KafkaToken::read(&token, "sub").unwrap().claims,
+                ..Principal::named("kafka/ann".parse().unwrap())
+            };
+            kafka_user_of_login(&principal).unwrap()
+        };
+        let claims = json!({"sub": "ann", "azp": "billing", "groups": ["a"], "exp": 1, "jti": "1"});
+        let first = user(&claims.to_string());
+        let renewed = r#"{"jti":"2","iat":1,"exp":2,"groups":["a"],"azp":"billing","sub":"ann"}"#;
+        assert_eq!(user(renewed), first);
+        assert!(first.is_login());
+        assert_ne!(first, KafkaUserName::of_login("ann"));
+        for (name, value) in [
+            ("azp", json!("kiosk")),
+            ("groups", json!(["a", "b"])),
+            ("scope", json!("read")),
+        ] {
+            let mut other = claims.clone();
+            other[name] = value;
+            assert_ne!(user(&other.to_string()), first, "{name}");
         }
     }
 

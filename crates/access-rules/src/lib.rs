@@ -56,7 +56,7 @@ pub use decisions::{DecisionSubject, Decisions};
 pub use explain::{Explanation, RoleEntry, section_header};
 pub use file::{KafkaUser, Mistake, Mistakes};
 pub use grant::{Grant, Validity};
-pub use kafka_login::{LoginDigest, read_kafka_token};
+pub use kafka_login::{KafkaToken, LoginDigest, kafka_user_of_login};
 pub use key::{ApiKey, KeyHash};
 pub use pattern_list::PatternList;
 pub use rate::{InvalidRate, Rate};

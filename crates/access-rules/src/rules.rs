@@ -237,7 +237,7 @@ impl Rules {
     /// Returns a principal with its rights: those of the roles that its credential names, and of
     /// those that the file has for its name. Roles that the file does not define are ignored.
     pub fn identify(&self, principal: Principal) -> Identity {
-        let login_user = self.login_user(&principal.name);
+        let login_user = self.login_user(&principal);
         let mut roles = Vec::from_iter(self.roles_of(&principal).map(|(_, rights)| rights));
         let of_acls = login_user.as_ref().and_then(|_| role_of_acls(&roles));
         roles.extend(of_acls);

@@ -276,7 +276,7 @@ impl AccessControl {
                     login: Some(login.digest),
                     ..Validity::default()
                 };
-                let identity = rules.identify_name(login.principal);
+                let identity = rules.identify(Arc::unwrap_or_clone(login.principal));
                 let caller = Caller::restricted(identity, CredentialKind::KafkaLogin, rules.mode());
                 return Ok(caller.with_validity(validity));
             }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use sluice_access_rules::{LoginDigest, read_kafka_token};
+use sluice_access_rules::{KafkaToken, LoginDigest, kafka_user_of_login};
 use sluice_kafka::KafkaCredentials;
 use sluice_kafka::client::KafkaLogin;
-use sluice_types::{KafkaUserName, PrincipalName, Timestamp};
+use sluice_types::{Principal, PrincipalName, Timestamp, TokenClaims};
 
 use crate::InvalidCredential;
 
@@ -13,7 +13,7 @@ use crate::InvalidCredential;
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) digest: LoginDigest,
-    pub(crate) principal: PrincipalName,
+    pub(crate) principal: Arc<Principal>,
     pub(super) kafka: KafkaLogin,
 }
 
@@ -25,23 +25,35 @@ impl Login {
         secret: &str,
         claim: &str,
     ) -> Result<Self, InvalidCredential> {
-        let (username, credentials) = match user {
-            Some(user) => parse_password(user, secret)?,
-            None => parse_token(secret, claim)?,
+        let (username, claims, credentials) = match user {
+            Some(user) => (
+                user.to_owned(),
+                TokenClaims::new(),
+                parse_password(user, secret)?,
+            ),
+            None => {
+                let KafkaToken { user, end, claims } = parse_token(secret, claim)?;
+                let token = secret.to_owned();
+                (user, claims, KafkaCredentials::Token { token, end })
+            }
         };
         // librdkafka trims a name, so Kafka would take ` alice` for `alice` while the rules would not.
         // All users of Event Hubs have the name `$ConnectionString`, and would share their clients.
         if username.is_empty() || username.trim() != username || username.starts_with('$') {
             return Err(InvalidCredential::KafkaUser);
         }
-        let principal = format!("{}{username}", PrincipalName::LOGIN_PREFIX).parse();
+        let name = format!("{}{username}", PrincipalName::LOGIN_PREFIX).parse();
+        let principal = Principal {
+            claims,
+            ..Principal::named(name.map_err(|_| InvalidCredential::KafkaUser)?)
+        };
         Ok(Self {
             digest,
-            principal: principal.map_err(|_| InvalidCredential::KafkaUser)?,
             kafka: KafkaLogin {
-                user: KafkaUserName::of_login(&username),
+                user: kafka_user_of_login(&principal).ok_or(InvalidCredential::KafkaUser)?,
                 credentials: Arc::new(credentials),
             },
+            principal: Arc::new(principal),
         })
     }
 
@@ -58,24 +70,18 @@ pub(super) fn token_end(credentials: &KafkaCredentials) -> Option<Timestamp> {
     }
 }
 
-fn parse_password(
-    user: &str,
-    password: &str,
-) -> Result<(String, KafkaCredentials), InvalidCredential> {
+fn parse_password(user: &str, password: &str) -> Result<KafkaCredentials, InvalidCredential> {
     if password.trim().is_empty() || password.contains('\0') {
         return Err(InvalidCredential::KafkaPassword);
     }
-    let credentials = KafkaCredentials::Password {
+    Ok(KafkaCredentials::Password {
         username: user.to_owned(),
         password: password.to_owned(),
-    };
-    Ok((user.to_owned(), credentials))
+    })
 }
 
-fn parse_token(token: &str, claim: &str) -> Result<(String, KafkaCredentials), InvalidCredential> {
+fn parse_token(token: &str, claim: &str) -> Result<KafkaToken, InvalidCredential> {
     let is_of_jwt = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let read = read_kafka_token(token, claim).filter(|_| token.bytes().all(is_of_jwt));
-    let (user, end) = read.ok_or(InvalidCredential::KafkaToken)?;
-    let token = token.to_owned();
-    Ok((user, KafkaCredentials::Token { token, end }))
+    let read = KafkaToken::read(token, claim).filter(|_| token.bytes().all(is_of_jwt));
+    read.ok_or(InvalidCredential::KafkaToken)
 }

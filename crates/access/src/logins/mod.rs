@@ -14,9 +14,9 @@
 //!   users.rs      the credentials of each user's Kafka clients; seals them for other nodes
 //! ```
 //!
-//! The principal is `kafka/NAME`. Kafka does not tell a client its principal, so all credentials with
-//! one name must be the same user for Kafka. Credentials are only in memory, for 65 minutes after the
-//! last request. The owner of a session trusts the entry node's check.
+//! The principal is `kafka/NAME`. Its passwords share Kafka clients, and so do its tokens whose claims
+//! agree. Credentials are only in memory, for 65 minutes after the last request. The owner of a session
+//! trusts the entry node's check.
 //!
 //! # What does not run as the user
 //! | feature | runs as | what protects it |
@@ -261,7 +261,7 @@ impl KafkaLogins {
         }
         let mut attempt = None;
         if self.accepted_before(digest).is_none() {
-            attempt = self.attempts.begin(address, &login.principal).await;
+            attempt = self.attempts.begin(address, &login.principal.name).await;
             if attempt.is_none() {
                 return Some(Err(NotIdentified::TooManyLogins));
             }

@@ -66,9 +66,13 @@ impl Fixture {
         self.send(Some("alice"), password).await.is_ok()
     }
 
-    /// Returns the secret with which the Kafka clients of `alice` log in.
+    /// Returns the password with which the Kafka clients of `alice` log in.
     fn secret_in_use(&self) -> Option<String> {
-        match &*self.logins.credentials(&KafkaUserName::of_login("alice"))? {
+        self.secret_of(&KafkaUserName::of_login("alice"))
+    }
+
+    fn secret_of(&self, user: &KafkaUserName) -> Option<String> {
+        match &*self.logins.credentials(user)? {
             KafkaCredentials::Password { password, .. } => Some(password.clone()),
             KafkaCredentials::Token { token, .. } => Some(token.clone()),
             KafkaCredentials::Certificate { .. } => None,
@@ -216,20 +220,19 @@ async fn requests_with_the_same_login_share_one_check() {
 async fn clients_change_to_a_later_token_before_theirs_expires() {
     let node = fixture(SECRET);
     let [first, second] = [30, 40].map(token);
-    for token in [&first, &second] {
-        node.send(None, token).await.unwrap();
-    }
-    assert_eq!(node.secret_in_use().as_ref(), Some(&first));
+    let user = node.send(None, &first).await.unwrap().kafka.user;
+    node.send(None, &second).await.unwrap();
+    assert_eq!(node.secret_of(&user).as_ref(), Some(&first));
     sleep(Duration::from_secs(25)).await;
     for token in [&second, &first] {
         node.send(None, token).await.unwrap();
     }
-    assert_eq!(node.secret_in_use().as_ref(), Some(&second));
+    assert_eq!(node.secret_of(&user).as_ref(), Some(&second));
     sleep(Duration::from_secs(5)).await;
     let expired = node.send(None, &first).await.unwrap_err();
     assert_eq!(expired, InvalidCredential::Ended.into());
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(node.secret_in_use(), None);
+    assert_eq!(node.secret_of(&user), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -54,10 +54,8 @@ impl Current {
         let remaining = |end: Timestamp| end.as_millis().saturating_sub(now.as_millis());
         match (token_end(&self.credentials), token_end(other)) {
             (Some(own), Some(other)) => remaining(own) < remaining(other) / 2,
-            (Some(own), None) => own <= now,
-            (None, Some(_)) => true,
             // Kafka stops accepting a replaced password, so the new one wins and stays.
-            (None, None) => self.accepted_at < accepted_at,
+            _ => self.accepted_at < accepted_at,
         }
     }
 }

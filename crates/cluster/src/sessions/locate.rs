@@ -63,12 +63,23 @@ pub(super) async fn find_session<H: SessionHost>(
         None => None,
     };
     let found = locate(core, id, deadline, request, ended_claim.as_ref()).await?;
+    require_same_login(&found.session, request.caller())?;
     core.request_entries.count(id, request.entry_node());
     request.session_found(found.session.clone());
     let span = tracing::Span::current();
     span.record("group", found.session.spec.group_id.as_str());
     span.record("epoch", found.session.epoch.get());
     Ok(found)
+}
+
+/// Keeps a Kafka login from a session of its principal that runs as another Kafka user, because their
+/// tokens have other claims. It must subscribe again, which gives the session its own user.
+pub(super) fn require_same_login(session: &SessionView, caller: &Caller) -> Result<(), Error> {
+    let login = caller.kafka_user().filter(|user| user.is_login());
+    if login.is_some() && login != session.spec.kafka_user.as_ref() {
+        return Err(Error::ConsumerNotFound);
+    }
+    Ok(())
 }
 
 /// Waits until a session that is being handed over may have moved, or may have resumed here.

@@ -261,6 +261,9 @@ impl<H: SessionHost> Ownership<H> {
     ) -> Result<Located<SessionView>, Error> {
         let session = locate::active_session(&self.core, id, request).await?;
         let checked = locate::check_owned_here(&self.core, &session, request);
+        if checked.is_ok() {
+            locate::require_same_login(&session, request.caller())?;
+        }
         located(checked.map(|()| session))
     }
 

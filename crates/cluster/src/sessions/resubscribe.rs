@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use sluice_actors::{ResumeFrom, SessionError, TopicChange};
 use sluice_kafka::Error;
+use sluice_kafka::admin::Admin;
 use sluice_raft::{Command, CommandOutcome, Move, Session, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -186,7 +187,7 @@ async fn change(
     Ok(())
 }
 
-/// Asks Kafka about the topics that `spec` adds to the session.
+/// Asks Kafka about the topics that `spec` adds to the session, and about the ACLs of another login.
 async fn describe(
     core: &Core<LocalHost>,
     session: &Session,
@@ -197,6 +198,16 @@ async fn describe(
     let added = spec.topics.iter().filter(|topic| !current.contains(topic));
     let added: Vec<TopicName> = added.cloned().collect();
     let identity = KafkaIdentity::shared(spec.kafka_user.clone());
+    let new_user = spec.kafka_user.as_ref();
+    if new_user.is_some_and(|it| it.is_login()) && spec.kafka_user != session.spec.kafka_user {
+        // Otherwise a login without ACLs could stop the session of another token.
+        let admin = Admin {
+            kafka: &core.host.kafka,
+            identity: identity.clone(),
+            deadline,
+        };
+        admin.require_read_acl(&spec.topics).await?;
+    }
     let described = new_topics::describe(core, &spec, &added, &identity, deadline).await?;
     let mut initial_partition_counts = BTreeMap::from_iter(described.known.partition_counts());
     initial_partition_counts.extend(described.group_partition_counts);

@@ -272,6 +272,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             != Err(SessionAccessError::Hidden)
             && session.spec == spec
             && has_same_roles
+            && super::locate::require_same_login(session, caller).is_ok()
     }
 
     async fn locate(&self, ended_claim: Option<&Claim>) -> Result<LocalSession<H>, NotHere> {

@@ -12,7 +12,7 @@ use sluice_types::{GroupId, TopicName};
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::admin::Admin;
+use crate::admin::{AclOperation, Admin};
 
 /// How long Kafka is not asked again after it has allowed something.
 const TTL: Duration = Duration::from_secs(20);
@@ -36,10 +36,10 @@ impl<T: Eq + Hash> Allowed<T> {
         self.0.lock().get(key).is_some_and(|at| at.elapsed() < TTL)
     }
 
-    fn insert(&self, key: T, asked_at: Instant) {
+    fn extend(&self, keys: impl IntoIterator<Item = T>, asked_at: Instant) {
         let mut allowed = self.0.lock();
         allowed.retain(|_, at| at.elapsed() < TTL);
-        allowed.insert(key, asked_at);
+        allowed.extend(keys.into_iter().map(|key| (key, asked_at)));
     }
 }
 
@@ -64,7 +64,36 @@ impl Admin<'_> {
             let reason = format!("the user may not {verb} the group {group}");
             return Err(Error::AccessDenied(reason));
         }
-        account.allowed_groups.insert(key, asked_at);
+        account.allowed_groups.extend([key], asked_at);
+        Ok(())
+    }
+
+    /// Checks that the user has the ACL `Read` on these topics, which need not exist.
+    ///
+    /// # Errors
+    /// [`Error::AccessDenied`]. Others if Kafka cannot be asked in time.
+    pub async fn require_read_acl(&self, topics: &[TopicName]) -> Result<(), Error> {
+        let account = self.kafka.accounts.get(&self.identity).await?;
+        let readable = &account.readable_topics;
+        let asked = Vec::from_iter(topics.iter().filter(|it| !readable.contains(it)));
+        if asked.is_empty() {
+            return Ok(());
+        }
+        let asked_at = Instant::now();
+        let mut existing = Vec::new();
+        for (acls, topic) in self.topic_acls(&asked).await?.into_iter().zip(asked) {
+            if acls.are_unknown() {
+                continue;
+            }
+            if !acls.allows(AclOperation::Read) {
+                let reason = format!("the user may not read the topic {topic}");
+                return Err(Error::AccessDenied(reason));
+            }
+            if acls.exists == Some(true) {
+                existing.push(topic.clone());
+            }
+        }
+        readable.extend(existing, asked_at);
         Ok(())
     }
 
@@ -82,7 +111,7 @@ impl Admin<'_> {
         let Some((topic, _)) = shown.into_iter().find(|(_, can_read)| *can_read) else {
             return Ok(false);
         };
-        account.readable_topics.insert(topic, asked_at);
+        account.readable_topics.extend([topic], asked_at);
         Ok(true)
     }
 }

@@ -2,6 +2,7 @@
 //! their ACLs let them do.
 
 mod capacity;
+mod claims;
 mod failover;
 mod revocation;
 mod schemas;

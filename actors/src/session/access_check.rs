@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
+use sluice_kafka::Error;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{AccountLogin, RDKafkaErrorCode as Code};
-use sluice_kafka::{AclOperation, Error};
 use sluice_runtime::Deadline;
 use sluice_types::AssignmentMode;
 use tokio::time::Instant;
@@ -23,8 +23,9 @@ use super::setup::Setup;
 /// delay its response by half a second, because it waits for data of other partitions.
 const MAX_DENIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// How often a session of a Kafka login asks whether its user may still read.
-const ACL_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a session of a Kafka login asks whether its user may still read. Kafka's last response
+/// counts for another 20 s.
+const ACL_INTERVAL: Duration = Duration::from_secs(10);
 /// The same after it has lost an ACL.
 const LOST_ACL_INTERVAL: Duration = Duration::from_secs(2);
 const ACL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -178,11 +179,10 @@ impl AccessCheck {
                 identity: setup.kafka_identity(),
                 deadline: Deadline::after(ACL_TIMEOUT),
             };
-            let acls = admin.topic_acls(&Vec::from_iter(&topics)).await?;
-            let mut known = acls.iter().zip(&topics).filter(|(it, _)| !it.are_unknown());
-            let lost = known.find(|(it, _)| !it.allows(AclOperation::Read));
-            let refusal = |topic| format!("the user may not read the topic {topic}");
-            Ok(lost.map(|(_, topic)| Error::AccessDenied(refusal(topic))))
+            match admin.require_read_acl(&topics).await {
+                Err(refusal @ Error::AccessDenied(_)) => Ok(Some(refusal)),
+                checked => checked.map(|()| None),
+            }
         })
     }
 

@@ -89,6 +89,10 @@ impl Input for Subscriber {
         Work::Continued
     }
 
+    fn streamed_session(&self) -> Option<&ConsumerId> {
+        Some(&self.0.to.0)
+    }
+
     /// Each poll checks the rights for the session.
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights::default()

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use sluice_access::{AccessControl, STREAM_CHECK_INTERVAL};
 use sluice_access_rules::{Grant, LoginDigest, RequiredRights, Rules};
-use sluice_types::{KafkaUserName, ReadFilter, TopicName};
+use sluice_kafka::admin::Admin;
+use sluice_runtime::Deadline;
+use sluice_types::{ConsumerId, KafkaIdentity, KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 
 use crate::request::context::RequestContext;
@@ -21,6 +23,8 @@ struct StreamAccess {
     kafka_user: Option<KafkaUserName>,
     topics: Vec<TopicName>,
     filter: Option<ReadFilter>,
+    /// The session from which it reads instead of `topics`.
+    session: Option<ConsumerId>,
 }
 
 impl StreamAccess {
@@ -45,6 +49,27 @@ impl StreamAccess {
             Duration::from_millis(end.as_millis().abs_diff(now.as_millis()))
         }))
     }
+
+    /// Checks that the Kafka user may still read. The node sends no fetch that Kafka could refuse while
+    /// a slow client reads what was fetched earlier.
+    async fn check_acls(&self, state: &AppState) -> Result<(), Problem> {
+        let session = self.session.as_ref();
+        let of_session = session.and_then(|id| state.ownership.topics_of(id));
+        let topics = of_session.as_ref().map_or(&self.topics, |it| &it.0);
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let admin = Admin {
+            kafka: &state.kafka,
+            identity: KafkaIdentity::shared(self.kafka_user.clone()),
+            deadline: Deadline::after(STREAM_CHECK_INTERVAL),
+        };
+        match admin.require_read_acl(topics).await {
+            Err(refusal @ sluice_kafka::Error::AccessDenied(_)) => Err(refusal.into()),
+            // The stream's source reports a Kafka that does not respond.
+            _ => Ok(()),
+        }
+    }
 }
 
 /// A stream's reader can notice before the stream that Kafka refuses its login. The client must learn that
@@ -67,11 +92,20 @@ pub(crate) async fn prefer_refusal_of_login(
 
 impl RequestContext {
     /// Returns a future that ends when the caller may no longer use the route, or read these topics
-    /// under this filter: its credential has expired or was removed, or the rules have changed. The
-    /// problem is for the client.
+    /// under this filter: its credential has expired or was removed, or the rules or the ACLs of its
+    /// Kafka login have changed. The problem is for the client.
     pub(crate) fn access_end(
         &self,
         required: &RequiredRights<'_>,
+    ) -> impl Future<Output = Problem> + use<> {
+        self.stream_access_end(required, None)
+    }
+
+    /// Does the same for a stream that may read from a session.
+    pub(crate) fn stream_access_end(
+        &self,
+        required: &RequiredRights<'_>,
+        session: Option<&ConsumerId>,
     ) -> impl Future<Output = Problem> + use<> {
         let access = Box::new(StreamAccess {
             route: self.route,
@@ -83,6 +117,7 @@ impl RequestContext {
                 .filter
                 .filter(|filter| !filter.required.is_empty())
                 .cloned(),
+            session: session.cloned(),
         });
         let mut in_force = self.state().access.watch_rules();
         let state = Arc::clone(self.state());
@@ -99,6 +134,9 @@ impl RequestContext {
                     // Boxed, because the future would enlarge that of every stream.
                     if let Err(refusal) = Box::pin(logins.confirm(login)).await {
                         return refusal.into();
+                    }
+                    if let Err(refusal) = Box::pin(access.check_acls(&state)).await {
+                        return refusal;
                     }
                     time_left = time_left.min(STREAM_CHECK_INTERVAL);
                 }

@@ -9,6 +9,7 @@
 //! ```
 
 mod client_progress;
+mod cutoff;
 pub mod expect_continue;
 mod missing_length;
 mod stall_timer;
@@ -32,6 +33,8 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use crate::connection::client_progress::ClientProgress;
+use crate::connection::cutoff::CurrentCutoff;
+pub(crate) use crate::connection::cutoff::Cutoff;
 use crate::connection::missing_length::FirstHead;
 use crate::connection::stall_timer::{ClientStalled, StallTimer};
 use crate::connection::usage::{ConnectionUse, FIRST_READ_BYTES};
@@ -88,6 +91,7 @@ struct SendFlags {
     /// Whether the connection closes when everything is sent.
     is_closing: Cell<bool>,
     has_client_left: Cell<bool>,
+    cutoff: CurrentCutoff,
     /// The HTTP server has one reference to this, and so has each request that it has parsed.
     data: OnceCell<Weak<Extensions>>,
 }
@@ -96,6 +100,11 @@ impl SendState {
     /// Notes that the HTTP server gets data to send.
     pub(crate) fn add_unsent(&self) {
         self.0.has_unsent.set(true);
+    }
+
+    /// Makes the connection close if it still waits for the client when the cutoff is due.
+    pub(crate) fn set_cutoff(&self, cutoff: &Cutoff) {
+        self.0.cutoff.set(cutoff);
     }
 
     /// Returns whether the kernel has taken all data that was written to the connection. If not,
@@ -196,8 +205,8 @@ impl Connection {
         self.check_client(cx, written)
     }
 
-    /// Returns the result of a write, a flush or a shutdown, or an error if the client has stalled
-    /// or pipelines too many requests.
+    /// Returns the result of a write, a flush or a shutdown, or an error if the client has stalled,
+    /// is cut off, or pipelines too many requests.
     fn check_client<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -220,6 +229,9 @@ impl Connection {
         if sent.is_ready() {
             self.stall_timer.stop();
             return sent;
+        }
+        if self.sending.0.cutoff.is_due(cx) {
+            return Poll::Ready(Err(io::Error::other("the client has lost its access")));
         }
         let socket = match &self.stream {
             Either::Left(plain) => plain,

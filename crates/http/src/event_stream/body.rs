@@ -23,7 +23,7 @@ use tracing::Span;
 
 use super::events::{Events, Framing};
 use super::list::Entry;
-use crate::connection::SendState;
+use crate::connection::{Cutoff, SendState};
 use crate::state::AppState;
 use sluice_calls::problem::{Code, Problem};
 
@@ -107,7 +107,8 @@ pub(crate) struct EventBody {
     /// A future that ends the stream, whatever its source does.
     end: LocalBoxFuture<'static, Problem>,
     keep_alive: Pin<Box<Sleep>>,
-    pub(crate) sending: Option<SendState>,
+    cutoff: Option<Cutoff>,
+    sending: Option<SendState>,
     stream: OpenStream,
 }
 
@@ -117,6 +118,7 @@ impl EventBody {
         first: Events,
         source: LocalBoxStream<'static, Result<Events, Problem>>,
         end: LocalBoxFuture<'static, Problem>,
+        cutoff: Option<Cutoff>,
         stream: OpenStream,
     ) -> Self {
         Self {
@@ -125,9 +127,17 @@ impl EventBody {
             source: Some(source),
             end,
             keep_alive: Box::pin(sleep(KEEP_ALIVE_INTERVAL)),
+            cutoff,
             sending: None,
             stream,
         }
+    }
+
+    pub(crate) fn set_connection(&mut self, sending: Option<SendState>) {
+        if let Some((sending, cutoff)) = sending.as_ref().zip(self.cutoff.as_ref()) {
+            sending.set_cutoff(cutoff);
+        }
+        self.sending = sending;
     }
 
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Events>> {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use actix_http::Request;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
+use futures::future::LocalBoxFuture;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
@@ -33,6 +34,7 @@ use list::StreamList;
 use sluice_api_types::admin::ListedStream;
 
 use crate::access::prefer_refusal_of_login;
+use crate::connection::Cutoff;
 use crate::reply::Reply;
 use crate::reply::http_status;
 use crate::request::context::RequestContext;
@@ -44,6 +46,9 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// The shortest time after which `EventSource` reconnects, in milliseconds.
 const RETRY_MILLIS: u32 = 1_000;
+
+/// How long the client of a Kafka login has to take the last event after its access has ended.
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The errors of all streams.
 pub const STREAM_ERRORS: &[Code] = &[Code::TooManyStreams, Code::NodeExcluded, Code::ShuttingDown];
@@ -210,6 +215,16 @@ impl StreamStart {
     }
 }
 
+/// Adds a cutoff to the end of a stream's access. A body is polled only when the client has taken
+/// what came before, and a slow client can need minutes for that.
+fn with_cutoff(
+    access_end: impl Future<Output = Problem> + 'static,
+) -> (LocalBoxFuture<'static, Problem>, Option<Cutoff>) {
+    let access_end = access_end.shared();
+    let timeout = access_end.clone().then(|_| sleep(LAST_EVENT_TIMEOUT));
+    (access_end.boxed_local(), Some(Cutoff::new(timeout)))
+}
+
 /// Serves a request whose response is a stream. `open` must return within the request's deadline;
 /// the stream that it returns has no time limit. An error in it is sent as the last event.
 ///
@@ -234,7 +249,12 @@ where
     let deadline = request.times().client_deadline;
     let timeout = request.timeout_problem();
     let stopping = state.streams.wait_for_end();
-    let access_end = request.access_end(&input.required_rights());
+    let access_end = request.stream_access_end(&input.required_rights(), input.streamed_session());
+    let login = request.caller().grant().and_then(|it| it.validity.login);
+    let (access_end, cutoff) = match login {
+        Some(_) => with_cutoff(access_end),
+        None => (access_end.boxed_local(), None),
+    };
     let excluded = state.member.wait_until_excluded();
     let reads_topics = !input.required_rights().read.is_empty();
     let end = async move {
@@ -252,7 +272,6 @@ where
     if is_head {
         return Ok(reply);
     }
-    let login = caller.grant().and_then(|it| it.validity.login);
     let node = Arc::clone(&state);
     let source = source.or_else(move |problem| {
         // Boxed, because the future would enlarge every stream.
@@ -261,5 +280,5 @@ where
     let stream = OpenStream::new(state, caller, permit, operation, listed);
     let source = source.boxed_local();
     let end = end.boxed_local();
-    Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))
+    Ok(reply.with_events(EventBody::new(framing, first, source, end, cutoff, stream)))
 }

@@ -302,7 +302,7 @@ impl Reply {
             response.append_header((name, value));
         }
         if let Some(mut events) = self.events {
-            events.sending = sending;
+            events.set_connection(sending);
             return response.body(*events);
         }
         if let Some(mut parts) = self.parts {

@@ -5,6 +5,7 @@ use std::pin::pin;
 use sluice_access_rules::RequiredRights;
 use sluice_calls::problem::Problem;
 use sluice_calls::{TimeLimit, Work};
+use sluice_types::ConsumerId;
 use tokio::time::timeout_at;
 
 use crate::reply::Reply;
@@ -22,6 +23,11 @@ pub trait Input: Sized {
     /// of an existing session are checked when the session is found. There is no default, so that no
     /// new input is left unchecked by mistake.
     fn required_rights(&self) -> RequiredRights<'_>;
+
+    /// Returns the session whose records a stream sends.
+    fn streamed_session(&self) -> Option<&ConsumerId> {
+        None
+    }
 
     /// Returns how long the request can take.
     fn time_limit(&self) -> TimeLimit {

@@ -3,14 +3,19 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{ApiClient, EventReader, TestKafka, TestTokenIssuer, eventually};
 use sluice_types::{Clock, SystemClock};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{interval, timeout};
 
 use super::super::{DEADLINE, expect_denied, kafka, kafka_with_scram};
-use super::{add_team, login, node_builder, produce, shared_node, whoami};
+use super::{PASSWORD_PREFIX, add_team, login, node_builder, produce, shared_node, whoami};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -86,7 +91,7 @@ async fn a_changed_password_ends_requests_and_streams_within_a_minute_but_not_th
 
     kafka.add_scram_user(&team, "changed").await.unwrap();
     let poll = old.consume("worker", json!({"timeout_ms": 300_000}));
-    let ended = tokio::time::timeout(MINUTE, async { tokio::join!(stream.last(), poll) });
+    let ended = timeout(MINUTE, async { tokio::join!(stream.last(), poll) });
     let (last, polled) = ended.await.unwrap();
     polled.expect_problem(401, "unauthorized");
     assert_eq!(last.data["code"], "unauthorized");
@@ -130,4 +135,59 @@ async fn a_revoked_acl_also_stops_records_that_the_node_has_already_fetched() {
         .unwrap();
     let is_served = async || poll().await.status() == Some(200);
     eventually(DEADLINE, "the session continues", is_served).await;
+}
+
+/// Opens a stream on a connection whose receive buffer does not grow: no node can take back what the
+/// client's system has received.
+async fn open_with_small_buffer(client: &ApiClient, user: &str, path: &str) -> TcpStream {
+    let address = client.base_url().trim_start_matches("http://");
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(8 << 10).unwrap();
+    let mut connection = socket.connect(address.parse().unwrap()).await.unwrap();
+    let credential = STANDARD.encode(format!("{user}:{PASSWORD_PREFIX}{user}"));
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nhost: {address}\r\nauthorization: Basic {credential}\r\n\
+         connection: close\r\n\r\n"
+    );
+    connection.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    connection.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    connection
+}
+
+/// Reads 5 kB a second until the connection ends.
+async fn read_slowly(mut connection: TcpStream) {
+    let mut ticks = interval(Duration::from_millis(200));
+    while connection.read_exact(&mut [0; 1_000]).await.is_ok() {
+        ticks.tick().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute: make soak"]
+async fn a_revoked_acl_ends_streams_that_are_read_slowly_within_a_minute() {
+    let kafka = kafka().await;
+    let node = shared_node().await;
+    let team = add_team(kafka).await;
+    kafka.fill(&team, 5_000, 1_000).await.unwrap();
+    let client = login(&node.client(), &team);
+    subscribe(&client, &team).await;
+    let path = format!("/api/topics/{team}/stream?from=earliest");
+    let of_topic = open_with_small_buffer(&client, &team, &path).await;
+    let of_session = open_with_small_buffer(&client, &team, "/api/consumers/worker/stream").await;
+    let reading = [of_topic, of_session].map(|it| tokio::spawn(read_slowly(it)));
+
+    let topic = Resource::Topic(&team);
+    kafka
+        .allow(&team, &[AclOperation::Describe], topic)
+        .await
+        .unwrap();
+    assert!(!reading.iter().any(|it| it.is_finished()));
+    kafka
+        .revoke(&team, &[AclOperation::All], topic)
+        .await
+        .unwrap();
+    let ended = timeout(MINUTE, futures::future::try_join_all(reading)).await;
+    ended.expect("the streams end").unwrap();
 }

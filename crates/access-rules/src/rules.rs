@@ -116,6 +116,11 @@ impl Rules {
         self.kafka_users.iter()
     }
 
+    /// Returns whether the file lists any API key, also an expired one.
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     /// Returns the principal of an API key, if the key is valid now.
     pub fn identify_key(&self, key: &str, now: Timestamp) -> Option<Identity> {
         self.identify_key_hash(&KeyHash::of(key), now)

@@ -95,7 +95,12 @@ impl AccessControl {
         let mut access = Self::new(ticket_keys(&config.cluster), Arc::clone(clock), audit);
         if config.access.kafka_logins {
             let claim = config.access.kafka_token_claim.clone();
-            let logins = KafkaLogins::new(claim, login_keys(&config.cluster), Arc::clone(clock));
+            let properties = &config.kafka.properties.0;
+            let mechanism = properties.get("sasl.mechanisms");
+            let mechanism = mechanism.or(properties.get("sasl.mechanism"));
+            let mechanism = mechanism.cloned().unwrap_or_default();
+            let keys = login_keys(&config.cluster);
+            let logins = KafkaLogins::new(claim, mechanism, keys, Arc::clone(clock));
             let logins = logins.ok_or(StartError::NoRandomNumbers)?;
             tasks.spawn("kafka_logins", Arc::clone(&logins).forget_unused());
             access.logins = Some(logins);
@@ -253,7 +258,12 @@ impl AccessControl {
             || remote_end(request.peer_address()),
             |header| request.header(header),
         )?;
-        let secret = request.secret()?;
+        // Without API keys, an `X-API-Key` beside `Authorization` is that of a gateway.
+        let secret = if rules.has_keys() || request.header("authorization").is_empty() {
+            request.secret()?
+        } else {
+            request.authorization()?
+        };
         if let Some(ticket) = request.ticket() {
             if secret.is_some() {
                 return Err(InvalidCredential::Contradictory.into());

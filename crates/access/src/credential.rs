@@ -10,6 +10,8 @@ use sluice_types::Timestamp;
 pub trait RequestCredentials {
     /// Returns the API key or token, or an error if it is malformed or there are several.
     fn secret(&self) -> Result<Option<Cow<'_, str>>, InvalidCredential>;
+    /// Does the same, but reads only the header `Authorization`.
+    fn authorization(&self) -> Result<Option<Cow<'_, str>>, InvalidCredential>;
     fn ticket(&self) -> Option<&str>;
     /// Returns the verified certificate of the client in DER, and when it expires.
     fn certificate(&self) -> Option<(&[u8], Option<Timestamp>)>;
@@ -33,8 +35,8 @@ pub struct LoginSource {
     pub address: Option<IpAddr>,
 }
 
-/// The reason why the credential of a request is not valid. It is for the log: the sender must not
-/// see it.
+/// The reason why the credential of a request is not valid. It is for the log: the sender sees
+/// only its [`advice`](Self::advice).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCredential {
     /// The credential is not text.
@@ -46,6 +48,8 @@ pub enum InvalidCredential {
     /// The value of Basic cannot be decoded.
     #[error("the header authorization does not have user:password in base64")]
     MalformedBasic,
+    #[error("the user or the password is not UTF-8")]
+    BasicEncoding,
     /// The request has several different credentials.
     #[error("the request has several different credentials")]
     Contradictory,
@@ -59,10 +63,15 @@ pub enum InvalidCredential {
     SignatureTime,
     #[error("kafka refuses the password or token")]
     KafkaRefusal,
+    /// Kafka responds in the same way to a wrong password, and to a user without one for the mechanism.
+    #[error("kafka refuses the password for {mechanism}")]
+    KafkaPasswordRefusal { mechanism: String },
     #[error("the name cannot be that of a kafka user")]
     KafkaUser,
     #[error("the password is empty or has a null character")]
     KafkaPassword,
+    #[error("the password begins with white space")]
+    KafkaPasswordStart,
     #[error("the secret is neither an API key nor a JWT with exp and access.kafka_token_claim")]
     KafkaToken,
     #[error("this node's sasl.mechanisms takes no password")]
@@ -73,4 +82,29 @@ pub enum InvalidCredential {
     /// The identity header of a service mesh is malformed, or comes from an untrusted address.
     #[error(transparent)]
     MeshHeader(#[from] InvalidMeshHeader),
+}
+
+impl InvalidCredential {
+    /// Returns what the sender can correct, if that says nothing about which users or secrets exist.
+    pub fn advice(&self) -> Option<String> {
+        let advice = match self {
+            Self::KafkaPasswordRefusal { mechanism } => {
+                return Some(format!(
+                    "Kafka refuses this user and password: one is wrong, or the user has no password \
+                     for {mechanism}, the mechanism with which this node logs in."
+                ));
+            }
+            Self::BasicEncoding => "The user and the password of Basic must be encoded as UTF-8.",
+            Self::KafkaPassword => "A Kafka password cannot be empty, or have a null character.",
+            Self::KafkaPasswordStart => {
+                "Sluice cannot send Kafka a password that begins with white space: remove it, or \
+                 change the password."
+            }
+            Self::KafkaMechanism => {
+                "This node logs in to Kafka with a mechanism that takes no password: send a token."
+            }
+            _ => return None,
+        };
+        Some(advice.to_owned())
+    }
 }

@@ -74,6 +74,10 @@ fn parse_password(user: &str, password: &str) -> Result<KafkaCredentials, Invali
     if password.trim().is_empty() || password.contains('\0') {
         return Err(InvalidCredential::KafkaPassword);
     }
+    // librdkafka would remove it, so Kafka would check another password.
+    if password.starts_with([' ', '\t', '\n', '\x0b', '\x0c', '\r']) {
+        return Err(InvalidCredential::KafkaPasswordStart);
+    }
     Ok(KafkaCredentials::Password {
         username: user.to_owned(),
         password: password.to_owned(),

@@ -78,6 +78,8 @@ type Asking = Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>>;
 /// The Kafka logins that this node has seen.
 pub struct KafkaLogins {
     token_claim: String,
+    /// The SASL mechanism with which passwords are sent.
+    mechanism: String,
     /// Random, so that the time of a lookup and a digest in a dump say nothing about a password.
     digest_key: hmac::Key,
     checked: Mutex<HashMap<LoginDigest, Checked>>,
@@ -119,11 +121,13 @@ impl KafkaLogins {
     /// Returns `None` if the system has no random numbers.
     pub(crate) fn new(
         token_claim: String,
+        mechanism: String,
         keys: SealingKeys,
         clock: Arc<dyn Clock>,
     ) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             token_claim,
+            mechanism,
             digest_key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok()?,
             checked: Mutex::default(),
             checking: Permits::per_key(1),
@@ -197,7 +201,7 @@ impl KafkaLogins {
         let mut all = self.checked.lock();
         let checked = all.get_mut(&digest).filter(|it| it.is_current())?;
         let Some(accepted_at) = checked.accepted_at else {
-            return Some(Err(InvalidCredential::KafkaRefusal.into()));
+            return Some(Err(self.refusal(&checked.login).into()));
         };
         let login = checked.login.clone();
         checked.used_at = Instant::now();
@@ -216,6 +220,14 @@ impl KafkaLogins {
         }
         self.users.offer(&login.kafka, accepted_at, now);
         Some(Ok(login))
+    }
+
+    fn refusal(&self, login: &Login) -> InvalidCredential {
+        if login.end().is_some() {
+            return InvalidCredential::KafkaRefusal;
+        }
+        let mechanism = self.mechanism.clone();
+        InvalidCredential::KafkaPasswordRefusal { mechanism }
     }
 
     fn accepted_before(&self, digest: LoginDigest) -> Option<Login> {

@@ -30,7 +30,7 @@ fn fixture(secret: &[u8]) -> Arc<Fixture> {
     let keys = SealingKeys::derive("test", "cluster", [secret].into_iter());
     let clock = Arc::new(PausedClock(Instant::now()));
     let fixture = Fixture {
-        logins: KafkaLogins::new("sub".to_owned(), keys, clock).unwrap(),
+        logins: KafkaLogins::new("sub".to_owned(), "PLAIN".to_owned(), keys, clock).unwrap(),
         password: Arc::new(Mutex::new("right")),
         questions: Arc::default(),
     };

@@ -45,6 +45,10 @@ impl RequestCredentials for Headers<'_> {
         Ok(self.header("x-api-key").pop().map(String::from_utf8_lossy))
     }
 
+    fn authorization(&self) -> Result<Option<Cow<'_, str>>, InvalidCredential> {
+        Ok(None)
+    }
+
     fn ticket(&self) -> Option<&str> {
         None
     }

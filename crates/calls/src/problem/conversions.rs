@@ -341,6 +341,11 @@ impl From<Vec<FieldError>> for Problem {
 impl From<NotIdentified> for Problem {
     /// Does not say which part of a credential is wrong.
     fn from(error: NotIdentified) -> Self {
+        if let NotIdentified::InvalidCredential(reason) = &error
+            && let Some(advice) = reason.advice()
+        {
+            return Self::new(Code::Unauthorized, advice).with_cause(reason.to_string());
+        }
         let (code, detail, cause) = match error {
             NotIdentified::NoCredential => (
                 Code::Unauthorized,

@@ -32,6 +32,11 @@ impl RequestCredentials for HttpCredentials<'_> {
         find_secret(self.http.headers())
     }
 
+    fn authorization(&self) -> Result<Option<Cow<'_, str>>, InvalidCredential> {
+        let values = self.http.headers().get_all(AUTHORIZATION);
+        only_secret(values.map(parse_authorization))
+    }
+
     fn ticket(&self) -> Option<&str> {
         self.ticket
     }
@@ -72,8 +77,14 @@ impl RequestCredentials for HttpCredentials<'_> {
 fn find_secret(headers: &HeaderMap) -> Result<Option<Cow<'_, str>>, InvalidCredential> {
     let keys = headers.get_all(API_KEY).map(|key| text(key).map(Cow::from));
     let authorizations = headers.get_all(AUTHORIZATION).map(parse_authorization);
+    only_secret(keys.chain(authorizations))
+}
+
+fn only_secret<'a>(
+    secrets: impl Iterator<Item = Result<Cow<'a, str>, InvalidCredential>>,
+) -> Result<Option<Cow<'a, str>>, InvalidCredential> {
     let mut found = None;
-    for secret in keys.chain(authorizations) {
+    for secret in secrets {
         let secret = secret?;
         if found.as_ref().is_some_and(|other| *other != secret) {
             return Err(InvalidCredential::Contradictory);
@@ -116,9 +127,10 @@ fn split_authorization(
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(InvalidCredential::UnknownScheme);
     }
-    let decoded = STANDARD.decode(credential).ok();
-    let decoded = decoded.and_then(|decoded| String::from_utf8(decoded).ok());
-    let parts = decoded.as_ref().and_then(|decoded| decoded.split_once(':'));
+    let decoded = STANDARD.decode(credential);
+    let decoded = decoded.map_err(|_| InvalidCredential::MalformedBasic)?;
+    let decoded = String::from_utf8(decoded).map_err(|_| InvalidCredential::BasicEncoding)?;
+    let parts = decoded.split_once(':');
     let (user, password) = parts.ok_or(InvalidCredential::MalformedBasic)?;
     Ok((Some(user.to_owned()), password.to_owned().into()))
 }

@@ -7,6 +7,8 @@ mod failover;
 mod revocation;
 mod schemas;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::json;
@@ -222,4 +224,32 @@ async fn roles_limit_a_login_further_and_keys_work_beside_it() {
         "keyed"
     );
     produce(&key_as_password, &limited).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_refused_password_gets_a_reason_and_the_key_of_a_gateway_is_ignored() {
+    let client = shared_node().await.client();
+    let user = unique("user");
+    add_user(kafka().await, &user).await;
+    let send = async |credential: &[u8]| {
+        let basic = format!("Basic {}", STANDARD.encode(credential));
+        let request = client.request(Method::GET, "/api/whoami");
+        let request = request.header("authorization", basic);
+        client.send(request.header("x-api-key", "gateway")).await
+    };
+    let password = format!("{PASSWORD_PREFIX}{user}");
+    let me = send(format!("{user}:{password}").as_bytes()).await;
+    assert_eq!(me.expect(200)["principal"], format!("kafka/{user}"));
+    for (credential, reason) in [
+        (format!("{user}: {password}").as_bytes(), "white space"),
+        (format!("{user}:\t{password}").as_bytes(), "white space"),
+        (format!("{user}:{password} ").as_bytes(), "SCRAM-SHA-512"),
+        // This user has a password only for PLAIN.
+        (b"bob:bob-secret", "SCRAM-SHA-512"),
+        (b"bob:schl\xfcssel", "UTF-8"),
+    ] {
+        let refused = send(credential).await.expect_problem(401, "unauthorized");
+        let detail = refused.str_field("detail");
+        assert!(detail.contains(reason), "{detail}");
+    }
 }

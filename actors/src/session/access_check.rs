@@ -73,6 +73,13 @@ pub(super) enum AccessStep {
     Restore,
 }
 
+/// Returns whether a broker has refused the password or token that a client has sent earlier. That is no
+/// error for later requests: each has a login that its entry node has checked, and the consumer gets it.
+pub(super) fn is_outdated_login(setup: &Setup, code: Code) -> bool {
+    let is_of_login = matches!(code, Code::Authentication | Code::SaslAuthenticationFailed);
+    is_of_login && setup.login_user().is_some()
+}
+
 #[derive(Default)]
 pub(super) struct AccessCheck {
     denied: Option<DeniedAccess>,

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Member;
-use super::access_check::{AccessCheck, AccessStep, ConsumerState};
+use super::access_check::{AccessCheck, AccessStep, ConsumerState, is_outdated_login};
 use super::commit_pattern::CommitPattern;
 use super::conversions::Conversions;
 use super::deliveries::{DELIVERY_ACK_TIMEOUT, Deliveries};
@@ -395,6 +395,10 @@ impl SessionActor {
 
     /// Fails the waiting requests, because Kafka refuses the session.
     fn on_access_denied(&mut self, code: RDKafkaErrorCode, reason: &str, ctx: &mut Ctx) {
+        if is_outdated_login(&self.setup, code) {
+            tracing::debug!(parent: &self.setup.span, reason, "the session waits for a new login");
+            return;
+        }
         self.access_check.end_if_restored(&self.member);
         self.access_check.note_refusal(code);
         self.member.note_refusal(code, reason);

@@ -415,8 +415,8 @@ codes! {
             action: "Retry. If the error persists, read the log of the partition's leader.",
         }
         KafkaUserUnavailable = "kafka_user_unavailable", 503, "The Kafka user is unavailable", Node, No, retry_after 5 {
-            cause: "The node cannot log in as `kafka_user`, the Kafka user of the caller's role. `detail` says why.",
-            action: "Retry, since a changed access file reaches the nodes at different times. If the error persists, correct `[kafka.NAME]` in that file.",
+            cause: "The node cannot log in as `kafka_user`, the Kafka user of the caller's role or login. `detail` says why.",
+            action: "Retry, since a changed access file or password reaches the nodes at different times. If the error persists, correct `[kafka.NAME]` in that file.",
         }
         SchemaRegistryUnavailable = "schema_registry_unavailable", 503, "The schema registry is unavailable", SchemaRegistry, No, retry_after 2 {
             cause: "The node could not load a schema from the registry. No record was written or skipped.",

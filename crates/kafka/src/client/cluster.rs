@@ -454,12 +454,17 @@ impl KafkaCluster {
         self.run_callbacks();
         // Without a new token, the brokers refuse the last one.
         self.client.check_token()?;
-        match &*self.client.context().auth_error.lock() {
-            Some(reason) => Err(Error::AccessDenied(format!(
-                "{reason}: check this node's Kafka credentials"
-            ))),
-            None => Ok(()),
-        }
+        let Some(reason) = self.client.context().auth_error.lock().clone() else {
+            return Ok(());
+        };
+        Err(match self.login.user.as_ref().map(|it| it.user.clone()) {
+            // They have just changed. A retry has the new ones, or gets 401 when they are checked again.
+            Some(user) if user.is_login() => Error::KafkaUserUnavailable {
+                user,
+                reason: "Kafka no longer accepts its password or token".to_owned(),
+            },
+            _ => Error::AccessDenied(format!("{reason}: check this node's Kafka credentials")),
+        })
     }
 
     fn outage(&self) -> &Outage {

@@ -78,6 +78,58 @@ async fn a_client_that_renews_its_token_keeps_its_session_and_the_old_token_ends
     assert!(!node.log_contains(&old_token));
 }
 
+/// The broker makes each connection log in again every 2 s, so the session's own login is refused.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_poll_with_a_new_token_or_password_works_after_kafka_has_refused_the_old_one() {
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let kafka = kafka_with_scram()
+        .tokens_of(&issuer)
+        .property("sasl.enabled.mechanisms", "SCRAM-SHA-512,OAUTHBEARER")
+        .property("sasl.oauthbearer.clock.skew.seconds", 0)
+        .property("connections.max.reauth.ms", 2_000)
+        .start()
+        .await;
+    let node = node_builder(&kafka).await;
+    let node = node.env("SLUICE_LOG", "info,sluice_actors=debug");
+    let node = node.start().await;
+    let wait_for_refusal = async |team: &str| {
+        eventually(DEADLINE, "kafka refuses the session", async || {
+            let log = node.log();
+            let mut lines = log.lines();
+            lines.any(|it| it.contains("waits for a new login") && it.contains(team))
+        })
+        .await;
+    };
+    let read_next = async |client: &ApiClient, team: &str| {
+        kafka.fill(team, 1, 10).await.unwrap();
+        let polled = client.consume("worker", json!({"timeout_ms": 30_000}));
+        assert_eq!(polled.await.expect(200).records()[0]["offset"], 0);
+        client.commit("worker", ()).await.expect(200);
+    };
+
+    let with_token = async {
+        let team = add_team(&kafka).await;
+        let end = SystemClock.now().as_millis() / 1_000 + 15;
+        let old = issuer.token(json!({"sub": team, "exp": end}));
+        subscribe(&node.client().with_key(&old), &team).await;
+        wait_for_refusal(&team).await;
+        let new = issuer.token(json!({"sub": team}));
+        read_next(&node.client().with_key(&new), &team).await;
+    };
+    let with_password = async {
+        let team = add_team(&kafka).await;
+        let old = login(&node.client(), &team);
+        subscribe(&old, &team).await;
+        kafka.add_scram_user(&team, "changed").await.unwrap();
+        wait_for_refusal(&team).await;
+        // A client gives up after 403, but retries after 503, and asks for its password after 401.
+        let status = produce(&old, &team).await.status();
+        assert!(matches!(status, Some(401 | 503)), "{status:?}");
+        read_next(&node.client().with_login(&team, "changed"), &team).await;
+    };
+    tokio::join!(with_token, with_password);
+}
+
 #[tokio::test]
 #[ignore = "waits for a minute: make soak"]
 async fn a_changed_password_ends_requests_and_streams_within_a_minute_but_not_the_session() {

@@ -273,7 +273,7 @@ impl KafkaLogins {
         }
         let mut attempt = None;
         if self.accepted_before(digest).is_none() {
-            attempt = self.attempts.begin(address, &login.principal.name).await;
+            attempt = self.attempts.begin(address, &login).await;
             if attempt.is_none() {
                 return Some(Err(NotIdentified::TooManyLogins));
             }
@@ -287,7 +287,7 @@ impl KafkaLogins {
             drop(only_check);
             let _ = sender.send(asked);
             if let Some(attempt) = attempt.filter(|_| is_refused) {
-                attempt.fail().await;
+                logins.attempts.fail(attempt).await;
             }
         });
         match result.await.ok()? {

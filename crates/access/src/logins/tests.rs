@@ -24,6 +24,8 @@ struct Fixture {
     logins: Arc<KafkaLogins>,
     password: Arc<Mutex<&'static str>>,
     questions: Arc<AtomicUsize>,
+    /// How long Kafka takes to decide.
+    delay: Arc<Mutex<Duration>>,
 }
 
 fn fixture(secret: &[u8]) -> Arc<Fixture> {
@@ -33,7 +35,9 @@ fn fixture(secret: &[u8]) -> Arc<Fixture> {
         logins: KafkaLogins::new("sub".to_owned(), "PLAIN".to_owned(), keys, clock).unwrap(),
         password: Arc::new(Mutex::new("right")),
         questions: Arc::default(),
+        delay: Arc::new(Mutex::new(Duration::from_millis(10))),
     };
+    let delay = Arc::clone(&fixture.delay);
     let right = Arc::clone(&fixture.password);
     let questions = Arc::clone(&fixture.questions);
     let ask = move |login: KafkaLogin| -> Asking {
@@ -42,8 +46,9 @@ fn fixture(secret: &[u8]) -> Arc<Fixture> {
             KafkaCredentials::Password { password, .. } => password == *right.lock(),
             _ => true,
         };
+        let delay = *delay.lock();
         Box::pin(async move {
-            sleep(Duration::from_millis(10)).await;
+            sleep(delay).await;
             Ok(is_accepted)
         })
     };
@@ -200,8 +205,33 @@ async fn guesses_for_many_users_are_limited_for_their_address() {
         let node = Arc::clone(&node);
         guesses.spawn(async move { node.send(Some(&format!("u{user}")), "wrong").await });
     }
-    sleep(attempts::PAUSE).await;
+    sleep(attempts::PAUSE_OF_ADDRESS).await;
     assert_eq!(node.questions(), attempts::PLACES_OF_ADDRESS);
+    let errors = guesses.join_all().await.into_iter().map(Result::unwrap_err);
+    let limited = errors.filter(|it| *it == NotIdentified::TooManyLogins);
+    assert_eq!(limited.count(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_of_all_services_does_not_look_like_guessing() {
+    for has_tokens in [false, true] {
+        let node = fixture(SECRET);
+        // The last logins wait for longer than one would behind failed ones.
+        *node.delay.lock() = Duration::from_millis(2_500);
+        let mut logins = JoinSet::new();
+        for number in 0..150 {
+            let node = Arc::clone(&node);
+            logins.spawn(async move {
+                if has_tokens {
+                    return node.send(None, &token(3_600 + number)).await;
+                }
+                let password = if number < 3 { "outdated" } else { "right" };
+                node.send(Some(&format!("u{number}")), password).await
+            });
+        }
+        let refused = logins.join_all().await.into_iter().filter(Result::is_err);
+        assert_eq!(refused.count(), if has_tokens { 0 } else { 3 });
+    }
 }
 
 #[tokio::test(start_paused = true)]

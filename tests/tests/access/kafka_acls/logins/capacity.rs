@@ -7,13 +7,14 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use sluice_tests::cpu_time::CpuTime;
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{AccessFile, ApiClient, unique};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::super::kafka_with_scram;
+use super::super::{kafka, kafka_with_scram};
 use super::{add_user, login, node_builder, produce, whoami};
 
 const USERS: usize = 500;
@@ -89,4 +90,30 @@ async fn a_node_of_4_gib_serves_500_active_users_without_a_refusal() {
     let after = used();
     eprintln!("threads, open files and KiB: {before:?} before, {after:?} with {USERS} users");
     assert!(node.peak_rss_bytes() < 4 << 30);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures a node: make soak"]
+async fn all_of_150_users_that_first_log_in_within_3_s_are_accepted() {
+    let kafka = kafka().await;
+    let users = Vec::from_iter((0..150).map(|_| unique("user")));
+    let adding = stream::iter(&users).for_each_concurrent(16, |user| add_user(kafka, user));
+    adding.await;
+    let node = node_builder(kafka).await.start().await;
+    let client = node.client();
+    let cpu_before = CpuTime::of(node.pid()).seconds();
+    let log_in = async |(number, user): (u32, &String)| {
+        sleep(Duration::from_millis(20) * number).await;
+        let sent_at = Instant::now();
+        whoami(&login(&client, user)).await.expect(200);
+        sent_at.elapsed()
+    };
+    let mut times = join_all((0..).zip(&users).map(log_in)).await;
+    times.sort();
+    let cpu = CpuTime::of(node.pid()).seconds() - cpu_before;
+    eprintln!(
+        "a first login: {:?} in the median, {:?} at most; {cpu:.1} s of CPU time for all",
+        times[times.len() / 2],
+        times[times.len() - 1]
+    );
 }

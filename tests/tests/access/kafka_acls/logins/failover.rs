@@ -25,8 +25,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// Sends a request until a node serves it. Only a lost node may make it fail, or all users logging
-    /// in at once at a node that has just started.
+    /// Sends a request until a node serves it. Only a lost node may make it fail.
     async fn post(&self, path: &str, body: &Value) -> ApiResponse {
         eventually(DEADLINE, "a node serves the request", async || {
             let number = self.node.load(Ordering::Relaxed);
@@ -38,7 +37,6 @@ impl Worker {
                     Err(result)
                 }
                 Some(503 | 504) => Err(result),
-                Some(429) if result.code() == Some("rate_limited") => Err(result),
                 Some(_) => Ok(result.expect(200)),
             }
         })

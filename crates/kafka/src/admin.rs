@@ -22,7 +22,9 @@ use sluice_types::{
     TopicName, TopicPartition,
 };
 
-use crate::client::{KafkaCluster, LogBounds, ask_in_chunks, code_to_error, ffi, offset_list};
+use crate::client::{
+    KafkaCluster, LogBounds, NeededAcl, ask_in_chunks, code_to_error, ffi, offset_list,
+};
 use crate::{Error, Kafka, SeekTarget};
 
 pub use acls::{Acl, AclFilter, AclOperation, AclPattern, AclPermission, AclResource};
@@ -115,7 +117,10 @@ fn require_topic(
     };
     if topic.partitions.is_empty() {
         return Err(match topic.error {
-            Some(code @ Code::TopicAuthorizationFailed) => code_to_error(code),
+            Some(code @ Code::TopicAuthorizationFailed) => {
+                let needed = NeededAcl::topic(AclOperation::Describe, name);
+                cluster.user().error(code, [needed])
+            }
             _ => Error::TopicNotFound(vec![name]),
         });
     }
@@ -151,6 +156,14 @@ impl Admin<'_> {
         let deadline = self.deadline;
         let request = move |cluster: &KafkaCluster| request(cluster, deadline);
         self.kafka.run(&self.identity, request).await?
+    }
+
+    /// Converts the error code of a request that needs this ACL.
+    pub(crate) async fn error(&self, code: Code, needed: NeededAcl) -> Error {
+        match self.kafka.accounts.get(&self.identity).await {
+            Ok(account) => account.cluster().user().error(code, [needed]),
+            Err(error) => error,
+        }
     }
 
     fn require_real_broker(&self, what: &'static str) -> Result<(), Error> {
@@ -333,7 +346,10 @@ impl Admin<'_> {
                 &offset_list(&before)?,
                 deadline.remaining(),
             )
-            .map_err(code_to_error)
+            .map_err(|code| {
+                let needed = NeededAcl::topics(AclOperation::Delete, before.topics().keys());
+                cluster.user().error(code, [needed])
+            })
         })
         .await
     }
@@ -349,7 +365,10 @@ impl Admin<'_> {
             match ffi::delete_group(cluster.native(), group.as_str(), deadline.remaining()) {
                 Err(Code::GroupIdNotFound) => Ok(()),
                 Err(Code::NonEmptyGroup) => Err(Error::GroupHasMembers),
-                deleted => deleted.map_err(code_to_error),
+                deleted => deleted.map_err(|code| {
+                    let needed = NeededAcl::group(AclOperation::Delete, &group);
+                    cluster.user().error(code, [needed])
+                }),
             }
         })
         .await
@@ -373,7 +392,9 @@ impl Admin<'_> {
             }
             let all = ffi::alter_group_offsets(cluster.native(), group.as_str(), &list, wait);
             let error = all.map_or_else(Some, |all| all.iter().find_map(|it| it.error));
-            error.map(outside_commit_error).map_or(Ok(()), Err)
+            error.map_or(Ok(()), |code| {
+                Err(outside_commit_error(cluster, code, &group, &offsets))
+            })
         })
         .await
     }
@@ -407,13 +428,17 @@ impl Admin<'_> {
         self.run(move |cluster, deadline| {
             let ids: Vec<&str> = ids.iter().map(GroupId::as_str).collect();
             let groups = ffi::describe_groups(cluster.native(), &ids, deadline.remaining());
-            let groups = groups.map_err(code_to_error)?.into_iter();
+            let error = |code| {
+                let needed = NeededAcl::group(AclOperation::Describe, ids.join(" or "));
+                cluster.user().error(code, [needed])
+            };
+            let groups = groups.map_err(error)?.into_iter();
             let existing = groups.filter(|group| match group {
                 Ok(group) => group.state != "Dead",
                 // librdkafka reports the second for a group with another protocol, such as Connect's.
                 Err(code) => !matches!(code, Code::GroupIdNotFound | Code::InvalidArgument),
             });
-            existing.map(|group| group.map_err(code_to_error)).collect()
+            existing.map(|group| group.map_err(error)).collect()
         })
         .await
     }
@@ -458,7 +483,13 @@ impl Admin<'_> {
             });
             let listed = match listed {
                 Err(Code::GroupIdNotFound) => Vec::new(),
-                listed => listed.map_err(code_to_error)?,
+                listed => listed.map_err(|code| {
+                    let needed = [
+                        NeededAcl::group(AclOperation::Describe, &group),
+                        NeededAcl::topics(AclOperation::Describe, partitions.topics().keys()),
+                    ];
+                    cluster.user().error(code, needed)
+                })?,
             };
             let commits = listed.into_iter().map(|listed| {
                 let offset = Offset::new(listed.offset).ok();
@@ -512,24 +543,37 @@ impl Admin<'_> {
                 },
                 Err(code) => (code, false),
             };
-            Err(match outside_commit_error(code) {
-                Error::GroupHasMembers => Error::GroupHasMembers,
-                error @ (Error::AccessDenied(_) | Error::InconsistentProtocol) if !is_partial => {
-                    error
-                }
-                _ => {
-                    lost_commits.add(group.as_str(), offsets);
-                    Error::OutcomeUnknown(format!("kafka did not confirm the commit: {code}"))
-                }
-            })
+            Err(
+                match outside_commit_error(cluster, code, &group, &offsets) {
+                    Error::GroupHasMembers => Error::GroupHasMembers,
+                    error @ (Error::AccessDenied(_) | Error::InconsistentProtocol)
+                        if !is_partial =>
+                    {
+                        error
+                    }
+                    _ => {
+                        lost_commits.add(group.as_str(), offsets);
+                        Error::OutcomeUnknown(format!("kafka did not confirm the commit: {code}"))
+                    }
+                },
+            )
         })
         .await
     }
 }
 
 /// Returns the error of a commit by a client that is not a member of the group.
-fn outside_commit_error(code: Code) -> Error {
-    match (code, code_to_error(code)) {
+fn outside_commit_error(
+    cluster: &KafkaCluster,
+    code: Code,
+    group: &GroupId,
+    offsets: &Offsets,
+) -> Error {
+    let needed = [
+        NeededAcl::group(AclOperation::Read, group),
+        NeededAcl::topics(AclOperation::Read, offsets.topics().keys()),
+    ];
+    match (code, cluster.user().error(code, needed)) {
         (Code::UnknownMemberId, _) | (_, Error::Rebalancing) => Error::GroupHasMembers,
         (_, error) => error,
     }

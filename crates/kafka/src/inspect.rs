@@ -12,8 +12,8 @@ use tokio::time::sleep;
 
 use crate::Error;
 use crate::admin::{AclOperation, Admin, BrokerRoles, MetadataScope};
-use crate::client::code_to_error;
 use crate::client::ffi::{Request, Response};
+use crate::client::{NeededAcl, code_to_error};
 
 const METADATA: i16 = 3;
 const OFFSET_COMMIT: i16 = 8;
@@ -87,6 +87,17 @@ impl Admin<'_> {
         request: Request,
         read: impl FnOnce(&mut Response) -> Result<T, Code> + Send + 'static,
     ) -> Result<T, Error> {
+        self.call_with_acl(broker, request, None, read).await
+    }
+
+    /// Does the same for a request that Kafka refuses without an ACL.
+    pub(crate) async fn call_with_acl<T: Send + 'static>(
+        &self,
+        broker: Option<i32>,
+        request: Request,
+        needed: Option<NeededAcl>,
+        read: impl FnOnce(&mut Response) -> Result<T, Code> + Send + 'static,
+    ) -> Result<T, Error> {
         // Unlike the request, this tells a refused login from a broker that is down.
         self.run(move |cluster, deadline| {
             cluster.brokers(deadline)?;
@@ -95,7 +106,7 @@ impl Admin<'_> {
                 .and_then(|mut it| read(&mut it))
                 .map_err(|code| match code {
                     Code::UnsupportedFeature => Error::RequestUnsupported,
-                    code => code_to_error(code),
+                    code => cluster.user().error(code, needed),
                 })
         })
         .await
@@ -212,7 +223,8 @@ impl Admin<'_> {
 
     async fn coordinator_of(&self, group: &GroupId) -> Result<i32, Error> {
         let request = Request::new(FIND_COORDINATOR, 0).text(group.as_str());
-        self.call(None, request, |it| {
+        let needed = NeededAcl::group(AclOperation::Describe, group);
+        self.call_with_acl(None, request, Some(needed), |it| {
             it.error()?.map_or(Ok(()), Err)?;
             it.int32()
         })
@@ -312,6 +324,13 @@ impl Admin<'_> {
                 | Code::CoordinatorLoadInProgress
                 | Code::RequestTimedOut),
             ) => Err(code_to_error(code)),
+            Some(code @ Code::GroupAuthorizationFailed) => Err(self
+                .error(code, NeededAcl::group(AclOperation::Read, group))
+                .await),
+            Some(code @ Code::TopicAuthorizationFailed) => {
+                let needed = NeededAcl::topics(AclOperation::Read, partitions.topics().keys());
+                Err(self.error(code, needed).await)
+            }
             Some(code) => Err(Error::Internal(format!("kafka refuses a commit: {code}"))),
         }
     }
@@ -358,7 +377,9 @@ impl Admin<'_> {
         let request = request.text(&broker.to_string()).count(names.len());
         let request = names.iter().fold(request, |it, name| it.text(name));
         let include_synonyms = false;
-        self.call(Some(broker), request.boolean(include_synonyms), |it| {
+        let request = request.boolean(include_synonyms);
+        let needed = NeededAcl::Cluster(AclOperation::DescribeConfigs);
+        self.call_with_acl(Some(broker), request, Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let _results = it.count()?;
             it.error()?.map_or(Ok(()), Err)?;
@@ -383,7 +404,7 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// If Kafka refuses the request, or does not respond in time.
-    pub async fn delete_topic_with_id(&self, id: TopicId) -> Result<(), Error> {
+    pub async fn delete_topic_with_id(&self, topic: &TopicName, id: TopicId) -> Result<(), Error> {
         let controller = self.broker_roles().await?.controller;
         let timeout_ms = self.deadline.remaining().as_millis() as i32;
         let name = None;
@@ -391,7 +412,8 @@ impl Admin<'_> {
             .count(1)
             .nullable_text(name);
         let request = request.uuid(id.get()).no_tagged_fields();
-        self.call(controller, request.int32(timeout_ms), |it| {
+        let needed = NeededAcl::topic(AclOperation::Delete, topic);
+        self.call_with_acl(controller, request.int32(timeout_ms), Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let _topics = it.count()?;
             let _name = it.text()?;

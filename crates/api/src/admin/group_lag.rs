@@ -106,7 +106,14 @@ async fn known_topics(
     topics.retain(|topic| scope.may_ask_kafka_about(topic));
     if !topics.is_empty() {
         // A topic of a recent session may have been deleted.
-        let existing = admin.partitions(topics.into_iter().collect()).await?;
+        let existing = admin.partitions(topics.into_iter().collect()).await;
+        let existing = existing.map_err(|error| match error {
+            // Kafka's refusal would name a topic that neither the request nor Kafka has named.
+            sluice_kafka::Error::AccessDenied(_) => sluice_kafka::Error::AccessDenied(format!(
+                "the user lacks the ACL Describe on a topic of the group {group}"
+            )),
+            error => error,
+        })?;
         topics = existing.into_keys().collect();
     }
     if topics.is_empty() {

@@ -66,7 +66,7 @@ pub fn record_problem(error: &RecordError, topic: &TopicName) -> Problem {
         .with("topics", json!([topic])),
         RecordError::AccessDenied(reason) => new(
             Code::KafkaAccessDenied,
-            format!("Kafka refuses this proxy access to the topic: {reason}.").into(),
+            format!("Kafka refuses access: {reason}.").into(),
         ),
         RecordError::BufferFull => Limit::ProduceBufferBytes.into(),
         RecordError::KafkaUnavailable(reason) => {

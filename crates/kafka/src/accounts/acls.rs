@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::Error;
 use crate::admin::{AclOperation, Admin};
+use crate::client::NeededAcl;
 
 /// How long Kafka is not asked again after it has allowed something.
 const TTL: Duration = Duration::from_secs(20);
@@ -55,13 +56,25 @@ impl Admin<'_> {
             return Ok(());
         }
         let asked_at = Instant::now();
-        let (is_allowed, verb) = match acl {
-            GroupAcl::Describe => (self.may_describe_group(group.as_str()).await?, "describe"),
-            GroupAcl::Read => (self.may_read_group(group.as_str()).await?, "read in"),
-            GroupAcl::Delete => (self.may_delete_group(group.as_str()).await?, "delete"),
+        let (is_allowed, operation) = match acl {
+            GroupAcl::Describe => (
+                self.may_describe_group(group.as_str()).await?,
+                AclOperation::Describe,
+            ),
+            GroupAcl::Read => (
+                self.may_read_group(group.as_str()).await?,
+                AclOperation::Read,
+            ),
+            GroupAcl::Delete => (
+                self.may_delete_group(group.as_str()).await?,
+                AclOperation::Delete,
+            ),
         };
         if !is_allowed {
-            let reason = format!("the user may not {verb} the group {group}");
+            let reason = account
+                .cluster()
+                .user()
+                .lacks(&NeededAcl::group(operation, group));
             return Err(Error::AccessDenied(reason));
         }
         account.allowed_groups.extend([key], asked_at);
@@ -86,7 +99,10 @@ impl Admin<'_> {
                 continue;
             }
             if !acls.allows(AclOperation::Read) {
-                let reason = format!("the user may not read the topic {topic}");
+                let reason = account
+                    .cluster()
+                    .user()
+                    .lacks(&NeededAcl::topic(AclOperation::Read, topic));
                 return Err(Error::AccessDenied(reason));
             }
             if acls.exists == Some(true) {

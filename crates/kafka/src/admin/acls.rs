@@ -9,6 +9,7 @@ use super::Admin;
 use super::changes::{change_error, check_texts};
 use crate::Error;
 use crate::client::ffi::{self, Request, Response};
+use crate::client::{KafkaCluster, NeededAcl};
 
 const DESCRIBE_ACLS: i16 = 29;
 
@@ -140,7 +141,8 @@ impl Admin<'_> {
             .nullable_text(filter.host.as_deref())
             .int8(filter.operation as i8)
             .int8(filter.permission as i8);
-        let listing = self.call(None, request, |it| {
+        let needed = NeededAcl::Cluster(AclOperation::Describe);
+        let listing = self.call_with_acl(None, request, Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let error = it.error()?;
             let reason = it.text()?;
@@ -170,14 +172,14 @@ impl Admin<'_> {
         }
         self.run(move |cluster, deadline| {
             let results = ffi::create_acls(cluster.native(), &acls, deadline.remaining());
-            let results = results.map_err(|refusal| change_error("the ACLs", refusal))?;
+            let results = results.map_err(|refusal| acl_change_error(cluster, refusal))?;
             let is_partial = results.iter().any(Result::is_ok);
             match results.into_iter().find_map(Result::err) {
                 None => Ok(()),
                 Some((_, reason)) if is_partial => Err(Error::OutcomeUnknown(format!(
                     "kafka has created only some of the ACLs: {reason}"
                 ))),
-                Some(refusal) => Err(change_error("the ACLs", refusal)),
+                Some(refusal) => Err(acl_change_error(cluster, refusal)),
             }
         })
         .await
@@ -192,12 +194,17 @@ impl Admin<'_> {
         filter.check_texts()?;
         self.run(move |cluster, deadline| {
             let deleted = ffi::delete_acls(cluster.native(), &filter, deadline.remaining());
-            let mut deleted = deleted.map_err(|refusal| change_error("the ACLs", refusal))?;
+            let mut deleted = deleted.map_err(|refusal| acl_change_error(cluster, refusal))?;
             deleted.sort();
             Ok(deleted)
         })
         .await
     }
+}
+
+fn acl_change_error(cluster: &KafkaCluster, refusal: ffi::Refusal) -> Error {
+    let needed = NeededAcl::Cluster(AclOperation::Alter);
+    change_error(cluster, "the ACLs", needed, refusal)
 }
 
 fn read_acls(response: &mut Response) -> Result<Vec<Acl>, Code> {

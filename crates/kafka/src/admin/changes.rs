@@ -6,9 +6,9 @@ use std::time::Duration;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::TopicName;
 
-use crate::Error;
-use crate::client::code_to_error;
 use crate::client::ffi::Refusal;
+use crate::client::{KafkaCluster, NeededAcl};
+use crate::{AclOperation, Error};
 
 /// The time between two requests, while waiting until the brokers know of a change.
 pub(super) const METADATA_DELAY: Duration = Duration::from_millis(20);
@@ -27,7 +27,12 @@ pub(super) fn check_texts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Re
 }
 
 /// `what` completes the sentence "kafka did not confirm the change of …".
-pub(super) fn change_error(what: &str, (code, reason): Refusal) -> Error {
+pub(super) fn change_error(
+    cluster: &KafkaCluster,
+    what: &str,
+    needed: NeededAcl,
+    (code, reason): Refusal,
+) -> Error {
     match code {
         Code::InvalidArgument
         | Code::InvalidTopic
@@ -42,14 +47,22 @@ pub(super) fn change_error(what: &str, (code, reason): Refusal) -> Error {
         Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure => {
             Error::OutcomeUnknown(format!("kafka did not confirm the change of {what}"))
         }
-        code => code_to_error(code),
+        code => cluster.user().error(code, [needed]),
     }
 }
 
-pub(super) fn topic_change_error(topic: TopicName, refusal: Refusal) -> Error {
+pub(super) fn topic_change_error(
+    cluster: &KafkaCluster,
+    operation: AclOperation,
+    topic: TopicName,
+    refusal: Refusal,
+) -> Error {
     match refusal.0 {
         Code::TopicAlreadyExists => Error::TopicExists(topic),
         Code::UnknownTopicOrPartition => Error::TopicNotFound(vec![topic]),
-        _ => change_error(&format!("the topic {topic}"), refusal),
+        _ => {
+            let needed = NeededAcl::topic(operation, &topic);
+            change_error(cluster, &format!("the topic {topic}"), needed, refusal)
+        }
     }
 }

@@ -8,11 +8,11 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::Deadline;
 use sluice_types::TopicName;
 
-use super::changes::{METADATA_DELAY, change_error, check_texts, topic_change_error};
-use super::{Admin, MetadataScope};
+use super::changes::{METADATA_DELAY, change_error, check_texts};
+use super::{AclOperation, Admin, MetadataScope};
 use crate::Error;
-use crate::client::code_to_error;
 use crate::client::ffi::{self, NamedResource, Request};
+use crate::client::{NeededAcl, code_to_error};
 use crate::inspect::BROKER_RESOURCE;
 
 const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
@@ -34,6 +34,13 @@ pub enum ConfigOwner {
 }
 
 impl ConfigOwner {
+    fn needed_acl(&self, operation: AclOperation) -> NeededAcl {
+        match self {
+            Self::Topic(topic) => NeededAcl::topic(operation, topic),
+            Self::Broker(_) | Self::Cluster => NeededAcl::Cluster(operation),
+        }
+    }
+
     /// Returns the source of the values that are set on it, and not inherited.
     fn source(&self) -> ConfigSource {
         match self {
@@ -100,7 +107,11 @@ impl Admin<'_> {
             (Err(Code::UnknownTopicOrPartition), ConfigOwner::Topic(topic)) => {
                 Err(Error::TopicNotFound(vec![topic.clone()]))
             }
-            (configs, _) => configs.map_err(code_to_error),
+            (Ok(configs), _) => Ok(configs),
+            (Err(code), _) => {
+                let needed = owner.needed_acl(AclOperation::DescribeConfigs);
+                Err(self.error(code, needed).await)
+            }
         }
     }
 
@@ -181,28 +192,31 @@ impl Admin<'_> {
         if changes.is_empty() {
             return Ok(());
         }
-        let alter = async |resource: NamedResource| {
+        let alter = async |resource: NamedResource, what: String| {
             let changes = changes.clone();
+            let owner = owner.clone();
             self.run(move |cluster, deadline| {
                 let client = cluster.native();
                 let wait = deadline.remaining();
-                Ok(ffi::alter_configs(
-                    client,
-                    &resource,
-                    &changes,
-                    is_validate_only,
-                    wait,
-                ))
+                let altered =
+                    ffi::alter_configs(client, &resource, &changes, is_validate_only, wait);
+                let needed = owner.needed_acl(AclOperation::AlterConfigs);
+                altered.map_err(|refusal| match (refusal.0, owner) {
+                    (Code::UnknownTopicOrPartition, ConfigOwner::Topic(topic)) => {
+                        Error::TopicNotFound(vec![topic])
+                    }
+                    _ => change_error(cluster, &what, needed, refusal),
+                })
             })
             .await
         };
         match owner {
-            ConfigOwner::Topic(topic) => alter(NamedResource::topic(topic))
-                .await?
-                .map_err(|refusal| topic_change_error(topic.clone(), refusal))?,
-            ConfigOwner::Broker(id) => alter(NamedResource::broker(*id))
-                .await?
-                .map_err(|refusal| change_error(&format!("the broker {id}"), refusal))?,
+            ConfigOwner::Topic(topic) => {
+                alter(NamedResource::topic(topic), format!("the topic {topic}")).await?
+            }
+            ConfigOwner::Broker(id) => {
+                alter(NamedResource::broker(*id), format!("the broker {id}")).await?
+            }
             ConfigOwner::Cluster => self.alter_cluster(changes, is_validate_only).await?,
         }
         if !is_validate_only {
@@ -231,7 +245,17 @@ impl Admin<'_> {
             }
             refusal => refusal?,
         };
-        refusal.map_or(Ok(()), |it| Err(change_error("the brokers' defaults", it)))
+        let Some(refusal) = refusal else {
+            return Ok(());
+        };
+        let cluster = self.kafka.accounts.get(&self.identity).await?.cluster();
+        let needed = NeededAcl::Cluster(AclOperation::AlterConfigs);
+        Err(change_error(
+            &cluster,
+            "the brokers' defaults",
+            needed,
+            refusal,
+        ))
     }
 
     /// The controller confirms a change before the brokers know of it.
@@ -268,7 +292,8 @@ impl Admin<'_> {
     ) -> Result<(), Error> {
         let changes = ConfigChanges::from([(name.to_owned(), Some(value.to_owned()))]);
         let request = alter_request(TOPIC_RESOURCE, topic.as_str(), &changes, false);
-        self.call(None, request, |it| {
+        let needed = NeededAcl::topic(AclOperation::AlterConfigs, topic);
+        self.call_with_acl(None, request, Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let _responses = it.count()?;
             it.error()?.map_or(Ok(()), Err)

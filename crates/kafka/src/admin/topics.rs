@@ -6,8 +6,9 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{Partition, PartitionMap, TopicName, TopicPartition};
 
 use super::changes::{METADATA_DELAY, check_texts, topic_change_error};
-use super::{Admin, MetadataScope, PartitionMetadata};
+use super::{AclOperation, Admin, MetadataScope, PartitionMetadata};
 use crate::Error;
+use crate::client::NeededAcl;
 use crate::client::ffi::{self, Request, Response};
 
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
@@ -69,7 +70,7 @@ impl Admin<'_> {
                 &settings,
                 deadline.remaining(),
             )
-            .map_err(|refusal| topic_change_error(name, refusal))
+            .map_err(|refusal| topic_change_error(cluster, AclOperation::Create, name, refusal))
         })
         .await?;
         if is_validate_only {
@@ -83,8 +84,9 @@ impl Admin<'_> {
     pub async fn delete_topic(&self, topic: TopicName) -> Result<(), Error> {
         self.require_real_broker("delete topics")?;
         self.run(move |cluster, deadline| {
-            ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining())
-                .map_err(|refusal| topic_change_error(topic, refusal))
+            ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining()).map_err(
+                |refusal| topic_change_error(cluster, AclOperation::Delete, topic, refusal),
+            )
         })
         .await
     }
@@ -110,7 +112,7 @@ impl Admin<'_> {
                 is_validate_only,
                 wait,
             )
-            .map_err(|refusal| topic_change_error(name, refusal))
+            .map_err(|refusal| topic_change_error(cluster, AclOperation::Alter, name, refusal))
         })
         .await?;
         if !is_validate_only {
@@ -158,7 +160,9 @@ impl Admin<'_> {
         // Null stands for all topics.
         let request = Request::flexible(LIST_PARTITION_REASSIGNMENTS, 0);
         let request = request.int32(timeout_ms).null_array();
-        self.call(controller, request, read_reassignments).await
+        let needed = NeededAcl::Cluster(AclOperation::Describe);
+        self.call_with_acl(controller, request, Some(needed), read_reassignments)
+            .await
     }
 }
 

@@ -16,16 +16,16 @@ use tokio::time::Instant;
 
 use super::circuit_breaker::CircuitBreaker;
 use super::client_config::base_config;
-use super::errors::{code_to_error, to_error};
+use super::errors::to_error;
 use super::librdkafka_client::{LibrdkafkaClient, RefusedLogins, admit_client};
 use super::librdkafka_log::{forward_log, without_details};
 use super::login::AccountLogin;
 use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::topic_ids::topic_ids;
-use super::{ClosedOnDrop, Closer, ffi, known_brokers};
+use super::{ClientUser, ClosedOnDrop, Closer, NeededAcl, ffi, known_brokers};
 use crate::admin::{BrokerMetadata, PartitionMetadata, TopicSettings};
-use crate::{Config, Error};
+use crate::{AclOperation, Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
 const CALLBACK_TIME: Duration = Duration::from_millis(1);
@@ -218,6 +218,10 @@ impl KafkaCluster {
         &self.login
     }
 
+    pub(crate) fn user(&self) -> &ClientUser {
+        &self.client.user
+    }
+
     /// Returns `bootstrap.servers` as it is configured.
     pub(super) fn bootstrap_servers(&self) -> &str {
         self.settings.get("bootstrap.servers").unwrap_or_default()
@@ -264,7 +268,10 @@ impl KafkaCluster {
                     Some(Code::LeaderNotAvailable) if Instant::now() < deadline.instant() => {
                         without_leaders.insert(topic.name);
                     }
-                    Some(code) => return Err(code_to_error(code)),
+                    Some(code) => {
+                        let needed = NeededAcl::topic(AclOperation::Describe, &topic.name);
+                        return Err(self.user().error(code, [needed]));
+                    }
                 }
             }
             asked.retain(|topic| without_leaders.contains(*topic));
@@ -313,7 +320,10 @@ impl KafkaCluster {
                     "{code}. Create the topic {name}, with one partition"
                 )))
             }
-            Err(code) => Err(code_to_error(code)),
+            Err(code) => {
+                let needed = NeededAcl::topic(AclOperation::Create, name);
+                Err(self.user().error(code, [needed]))
+            }
         }
     }
 
@@ -429,7 +439,7 @@ impl KafkaCluster {
     /// Looks up offsets as sessions with this client's isolation level see them. It fetches no
     /// records, so no request has to wait for a fetch.
     pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, impl ConsumerContext> {
-        OffsetLookup::new(&self.client)
+        OffsetLookup::new(&self.client, self.user())
     }
 
     fn note_brokers(&self, addresses: Vec<String>) {

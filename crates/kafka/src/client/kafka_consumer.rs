@@ -25,12 +25,13 @@ use super::errors::code_to_error;
 use super::ffi::{self, CommitQueue, RecordQueue, Request};
 use super::offset_lookup::OffsetLookup;
 use super::partition_lists::{CHUNK_LEN, ask_in_chunks, offset_list, partition_list};
+use super::refusals::NeededAcl;
 use super::topic_ids::topic_ids;
 use super::{
     AccountLogin, CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaEvent, LibrdkafkaClient,
     RawTopicPartition, base_config,
 };
-use crate::{Config, Error};
+use crate::{AclOperation, Config, Error};
 
 /// The beginning of the names of topics that do not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
@@ -248,8 +249,27 @@ impl KafkaConsumer {
         let listed = ask_in_chunks(partitions, wait, |list, wait| {
             let filled = self.consumer().committed_offsets(list, wait);
             filled.map(|list| ffi::read_list(&list))
+        });
+        let error = |code| self.error(code, partitions.topics().keys());
+        let listed = listed.map_err(|failure| match failure.rdkafka_error_code() {
+            Some(code) => error(code),
+            None => failure.into(),
         })?;
-        to_commits(listed).map_err(code_to_error)
+        to_commits(listed).map_err(error)
+    }
+
+    /// Converts the error code of a request about the consumer's group and these topics. A consumer
+    /// needs `Read` on all of them, which includes `Describe`.
+    pub(crate) fn error<'a>(
+        &self,
+        code: Code,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+    ) -> Error {
+        let needed = [
+            NeededAcl::group(AclOperation::Read, &self.group_id),
+            NeededAcl::topics(AclOperation::Read, topics),
+        ];
+        self.parts.consumer.user.error(code, needed)
     }
 
     /// *Blocking.* Returns offsets like [`committed`](Self::committed), but only if all other
@@ -331,7 +351,7 @@ impl KafkaConsumer {
     /// Looks up offsets in the logs through this consumer. While it fetches records, a response may
     /// have to wait for the running fetch, up to half a second, or for a new connection.
     pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, CallbackContext> {
-        OffsetLookup::new(self.consumer())
+        OffsetLookup::new(self.consumer(), &self.parts.consumer.user)
     }
 
     /// Returns a function that gives the position in a partition of this topic, if the consumer has
@@ -551,7 +571,7 @@ impl KafkaConsumer {
                 .consumer()
                 .seek_partitions(list, Duration::from_secs(1))?;
             if let Some(code) = ffi::read_list(&sought).iter().find_map(|it| it.error) {
-                return Err(code_to_error(code));
+                return Err(self.error(code, chunk.topics().keys()));
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use sluice_runtime::{Admission, Capacity, Headroom};
 
 use super::oauth::{OauthToken, TokenFeed, TokenSource, take_user_token};
 use super::open_clients::{self, Registration};
-use super::{ffi, forward_log, known_brokers};
+use super::{ClientUser, ffi, forward_log, known_brokers};
 use crate::Error;
 
 /// A Kafka consumer or producer of librdkafka. If it logs in with tokens (SASL mechanism
@@ -24,6 +24,7 @@ pub(crate) struct LibrdkafkaClient<T> {
     tokens: Option<TokenFeed>,
     _registration: Registration,
     client: Arc<T>,
+    pub(crate) user: ClientUser,
 }
 
 impl<T> Deref for LibrdkafkaClient<T> {
@@ -73,6 +74,7 @@ impl<T> LibrdkafkaClient<T> {
         if let Some(servers) = config.get("bootstrap.servers").map(known_brokers::extend) {
             config.set("bootstrap.servers", servers);
         }
+        let user = ClientUser::of(&config);
         let user_token = take_user_token(&mut config);
         let source = match user_token {
             Some(_) => None,
@@ -101,6 +103,7 @@ impl<T> LibrdkafkaClient<T> {
             tokens,
             _registration: open_clients::register(configured_servers, Box::new(listener)),
             client,
+            user,
         })
     }
 

@@ -26,6 +26,7 @@ mod partition_lists;
 pub(crate) mod properties;
 mod reachability;
 mod reader;
+mod refusals;
 mod topic_ids;
 
 pub(crate) use broker_watch::BrokerWatch;
@@ -65,4 +66,5 @@ pub(crate) use partition_lists::{ask_in_chunks, offset_list, partition_list};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;
 pub(crate) use reader::{OffsetRange, POLL_TIMEOUT, PartitionReader, ReadEvent};
+pub(crate) use refusals::{ClientUser, NeededAcl};
 pub use topic_ids::TopicIdCache;

@@ -12,10 +12,10 @@ use sluice_types::{
     Offset, Offsets, PartitionMap, Partitions, Timestamp, TopicName, TopicPartition,
 };
 
-use super::errors::{code_to_error, is_read_error};
-use super::ffi;
+use super::errors::is_read_error;
 use super::partition_lists::{CHUNK_LEN, add_offset};
-use crate::Error;
+use super::{ClientUser, NeededAcl, ffi};
+use crate::{AclOperation, Error};
 
 /// The first offset of a partition's log, and the offset after its last record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +25,14 @@ pub struct LogBounds {
 }
 
 /// A lookup of offsets through one Kafka client. All methods *block*.
-pub(crate) struct OffsetLookup<'a, C: ConsumerContext>(&'a BaseConsumer<C>);
+pub(crate) struct OffsetLookup<'a, C: ConsumerContext> {
+    consumer: &'a BaseConsumer<C>,
+    user: &'a ClientUser,
+}
 
 impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
-    pub(crate) fn new(client: &'a BaseConsumer<C>) -> Self {
-        Self(client)
+    pub(crate) fn new(consumer: &'a BaseConsumer<C>, user: &'a ClientUser) -> Self {
+        Self { consumer, user }
     }
 
     /// Returns the offsets of these seek targets. Partitions that have no leader now are left out.
@@ -120,7 +123,7 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         partitions: &Partitions,
         wait: Duration,
     ) -> Result<Partitions, Error> {
-        let client = self.0.client();
+        let client = self.consumer.client();
         let topics = BTreeSet::from_iter(partitions.topics().keys());
         let names = Vec::from_iter(topics.iter().map(|topic| topic.as_str()));
         let mut leaders_by_broker = BTreeMap::new();
@@ -174,7 +177,7 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         for (at, target) in requests {
             add_offset(&mut list, at.topic.as_str(), at.partition.get(), *target)?;
         }
-        let found = match self.0.offsets_for_times(list, wait) {
+        let found = match self.consumer.offsets_for_times(list, wait) {
             Ok(found) => ffi::read_list(&found),
             Err(error) => match error.rdkafka_error_code() {
                 // None of them has a leader.
@@ -182,12 +185,18 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
                 Some(code) if is_read_error(code) => {
                     return self.find_failing(requests, code, wait);
                 }
-                _ => return Err(error.into()),
+                Some(code) => {
+                    let topics = requests.iter().map(|(at, _)| &at.topic);
+                    let needed = NeededAcl::topics(AclOperation::Describe, topics);
+                    return Err(self.user.error(code, [needed]));
+                }
+                None => return Err(error.into()),
             },
         };
         let mut offsets = PartitionMap::new();
         for listed in found {
-            match listed.error.map(code_to_error) {
+            let needed = || NeededAcl::topic(AclOperation::Describe, &listed.at.topic);
+            match listed.error.map(|code| self.user.error(code, [needed()])) {
                 // This error is temporary, and the other partitions need not wait for it.
                 Some(Error::KafkaUnavailable(_)) => {}
                 Some(error) => return Err(error),
@@ -201,7 +210,7 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
             .map(|(topic_partition, _)| &topic_partition.topic)
             .collect();
         // Otherwise librdkafka would assume for half a minute that they have no leader.
-        if let Err(error) = ffi::topics_metadata(self.0.client(), &topics, wait) {
+        if let Err(error) = ffi::topics_metadata(self.consumer.client(), &topics, wait) {
             tracing::debug!(%error, ?topics, "cannot fetch the leaders of the partitions");
         }
         Ok(offsets)

@@ -12,13 +12,13 @@ use sluice_types::{Offsets, Partition, RecordRef, TopicId, TopicName, TopicParti
 
 use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
-use super::errors::code_to_error;
 use super::ffi::{
     NativeRecord, RecordQueue, create_observed, pin_topic_id, request_missing_metadata,
 };
 use super::partition_lists::{add_offset, offset_list};
+use super::refusals::NeededAcl;
 use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, LoggingContext};
-use crate::{Config, Error};
+use crate::{AclOperation, Config, Error};
 
 /// How long one poll takes. After each poll, the reader checks whether the caller still waits.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -176,7 +176,10 @@ impl PartitionReader {
                 ReadEvent::TopicMissing(missing.map(|it| it.at.topic))
             }
             (Code::UnknownPartition, _) => ReadEvent::PartitionMissing,
-            (Code::TopicAuthorizationFailed, _) => ReadEvent::Denied(code_to_error(code)),
+            (Code::TopicAuthorizationFailed, denied) => {
+                let needed = denied.map(|it| NeededAcl::topic(AclOperation::Read, it.at.topic));
+                ReadEvent::Denied(self.parts.consumer.user.error(code, needed))
+            }
             (_, Some(failed)) => {
                 self.failures.note_error(failed.at, code);
                 ReadEvent::Other

@@ -18,9 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
 use super::recent_commits::RecentCommits;
 use super::transaction::KnownCommits;
-use crate::client::{
-    CHUNK_LEN, CommitEvent, CurrentCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
-};
+use crate::client::{CHUNK_LEN, CommitEvent, CurrentCluster, KafkaConsumer, KafkaEvent, LogBounds};
 use crate::{Error, LostCommits, SeekTarget};
 
 /// How often the Kafka consumer is polled while it leaves its group, which takes about 1 ms, or
@@ -376,7 +374,7 @@ impl GroupConnection {
             match self.consumer.remove_member(instance_id, deadline) {
                 // Brokers before 2.4 lack the request.
                 Ok(()) | Err(Code::UnsupportedFeature) => {}
-                Err(code) => return Err(code_to_error(code)),
+                Err(code) => return Err(self.consumer.error(code, [])),
             }
         }
         Ok(())
@@ -479,7 +477,7 @@ impl GroupConnection {
                     topic_partition.clone(),
                 ])))
             }
-            code => CommitError::Permanent(code_to_error(code)),
+            code => CommitError::Permanent(self.consumer.error(code, [&topic_partition.topic])),
         }
     }
 }

@@ -84,7 +84,7 @@ impl<U> GroupMember<U> {
     /// Notes a refusal that [`note_error`](Self::note_error) has returned. librdkafka repeats it for
     /// as long as it lasts, so only the first one is a warning.
     pub fn note_refusal(&mut self, code: Code, reason: &str) {
-        if self.fail(self.refusal_error(code)) {
+        if self.fail(self.refusal_error(code, reason)) {
             tracing::warn!(parent: &self.span, %code, reason, "kafka refuses the consumer");
         } else {
             tracing::debug!(parent: &self.span, %code, reason, "kafka still refuses the consumer");
@@ -92,14 +92,23 @@ impl<U> GroupMember<U> {
     }
 
     /// Brokers also refuse an expired token. Then the error says why there is no new one.
-    fn refusal_error(&self, code: Code) -> Error {
+    fn refusal_error(&self, code: Code, reason: &str) -> Error {
         if is_join_refusal(code) {
             return Error::JoinRefused(code.to_string());
         }
+        let Some(connection) = &self.connection else {
+            return code_to_error(code);
+        };
         let is_login = matches!(code, Code::Authentication | Code::SaslAuthenticationFailed);
-        let connection = self.connection.as_ref().filter(|_| is_login);
-        let token = connection.map_or(Ok(()), |connection| connection.consumer.check_token());
-        token.err().unwrap_or_else(|| code_to_error(code))
+        if is_login && let Err(error) = connection.consumer.check_token() {
+            return error;
+        }
+        // librdkafka names a topic that the user may not describe, but not one that it may not fetch.
+        let is_named = |topic: &&TopicName| reason.contains(&format!(": {topic}: "));
+        match self.state.topic_names().find(is_named) {
+            Some(topic) => connection.consumer.error(code, [topic]),
+            None => connection.consumer.error(code, self.state.topic_names()),
+        }
     }
 
     /// Returns the error for a request of this queue whose deadline has passed.

@@ -274,23 +274,14 @@ impl Delivery {
         if outcomes.iter().any(is_gone) {
             (self.on_topic_missing)();
         }
-        let authorization_error = self
-            .producer
-            .and_then(|producer| producer.authorization_error());
-        let known = outcomes
-            .into_iter()
-            .map(|outcome| match (outcome, &authorization_error) {
-                // The record was dropped when the producer failed.
-                (Some(Err(RecordError::KafkaUnavailable(_))), Some(reason)) => {
-                    Err(RecordError::AccessDenied(reason.clone()))
-                }
-                (outcome, _) => outcome.unwrap_or_else(|| {
-                    let late = "Kafka did not acknowledge the record before the deadline; it may have been written, so check before you send it again";
-                    let late = RecordError::OutcomeUnknown(late.into());
-                    self.metrics.count_error(&late);
-                    Err(late)
-                }),
-            });
+        let known = outcomes.into_iter().map(|outcome| {
+            outcome.unwrap_or_else(|| {
+                let late = "Kafka did not acknowledge the record before the deadline; it may have been written, so check before you send it again";
+                let late = RecordError::OutcomeUnknown(late.into());
+                self.metrics.count_error(&late);
+                Err(late)
+            })
+        });
         known.collect()
     }
 }

@@ -4,6 +4,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::Partition;
 
 use super::record::RecordError;
+use crate::AclOperation;
+use crate::client::{ClientUser, NeededAcl};
 
 /// Whether Kafka may have a record that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,27 @@ pub(super) fn may_concern_other_record(code: Code) -> bool {
             | Code::MessageSizeTooLarge
             | Code::MessageBatchTooLarge
     )
+}
+
+/// Adds the user and the topic to an error of [`record_error`] for a missing ACL. Kafka refuses a
+/// producer id with the code for the cluster if the user may write to no topic.
+pub(super) fn name_acl(
+    error: RecordError,
+    code: Code,
+    user: &ClientUser,
+    topic: &str,
+) -> RecordError {
+    match (error, code) {
+        (
+            RecordError::AccessDenied(_),
+            Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed,
+        ) => missing_write_acl(user, topic),
+        (error, _) => error,
+    }
+}
+
+pub(super) fn missing_write_acl(user: &ClientUser, topic: &str) -> RecordError {
+    RecordError::AccessDenied(user.lacks(&NeededAcl::topic(AclOperation::Write, topic)))
 }
 
 /// Returns why a record was not written, or that its outcome is unknown.

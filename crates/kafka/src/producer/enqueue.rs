@@ -9,7 +9,6 @@ use sluice_types::{HeaderRef, RecordHeaders};
 
 use super::convert::RefusedRecords;
 use super::delivery::{DeliveryTracker, PendingRecord};
-use super::delivery_error::{WriteStatus, record_error};
 use super::kafka_producer::{KafkaProducer, SerializedRecord};
 use super::metrics::ProducerMetrics;
 use super::record::{ProduceRequest, ProducerRecord, RecordError};
@@ -56,7 +55,7 @@ impl Enqueuer {
                     self.sent_bytes += bytes;
                 }
                 Err(error) => {
-                    self.metrics.count_error(&error);
+                    self.producer.count_error(&error);
                     self.tracker.complete(self.next, Err(error));
                 }
             }
@@ -155,12 +154,13 @@ impl Enqueuer {
             {
                 Err(Interruption::UnknownPartition)
             }
-            Code::Fatal if self.sent == 0 => Err(Interruption::FatalError),
+            Code::Fatal if self.sent == 0 && !self.producer.is_denied() => {
+                Err(Interruption::FatalError)
+            }
             code => {
                 let partition = record.partition.map_or(-1, |partition| partition.get());
                 let has_key = record.key.is_some();
-                let error = record_error(code, WriteStatus::NotWritten, partition, has_key);
-                Ok(Err(error))
+                Ok(Err(self.producer.refusal(code, topic, partition, has_key)))
             }
         }
     }

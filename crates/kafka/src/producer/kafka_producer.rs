@@ -23,11 +23,16 @@ use super::delivery::PendingRecord;
 use super::delivery_error::{self, WriteStatus};
 use super::metrics::{ProducerMetrics, SentByteCounters};
 use super::record::{RecordError, RecordMetadata};
-use crate::client::{self, AccountLogin, CircuitBreaker, LibrdkafkaClient, RefusedLogins, ffi};
+use crate::client::{
+    self, AccountLogin, CircuitBreaker, ClientUser, LibrdkafkaClient, RefusedLogins, ffi,
+};
 use crate::{Error, Kafka};
 
 /// How much longer than its delivery timeout a replaced producer is kept for its last records.
 const DROP_FLUSH_MARGIN: Duration = Duration::from_secs(12);
+
+/// What librdkafka's error has if Kafka refuses a producer id. Its code only says that it is fatal.
+const NO_PRODUCER_ID: &str = "Cluster authorization failed";
 
 /// The shortest time between two searches for withdrawn records.
 pub(super) const WITHDRAW_INTERVAL: Duration = Duration::from_millis(20);
@@ -98,6 +103,9 @@ impl KafkaProducer {
             sent_bytes: resources.metrics.sent_byte_counters(codec),
             metrics: resources.metrics,
             has_fatal_error: AtomicBool::new(false),
+            user: ClientUser::of(&client),
+            is_of_caller: login.user.is_some(),
+            is_denied: AtomicBool::new(false),
             deleted_topics: DeletedTopics::default(),
             breaker: resources.breaker,
             has_embedded_broker: resources.has_embedded_broker,
@@ -205,15 +213,32 @@ impl KafkaProducer {
         *self.flush_guard.lock() = Some(guard);
     }
 
-    /// Returns the reason if Kafka refuses this producer completely. A producer that may not write
-    /// to any topic cannot become idempotent.
-    pub(super) fn authorization_error(&self) -> Option<String> {
-        let (code, _) = self.producer().client().fatal_error()?;
-        let is_denied = matches!(
-            code,
-            Code::ClusterAuthorizationFailed | Code::TopicAuthorizationFailed
-        );
-        is_denied.then(|| code.to_string())
+    /// Returns whether Kafka refuses this producer completely. A producer that may not write to any
+    /// topic cannot become idempotent.
+    pub(super) fn is_denied(&self) -> bool {
+        let error = self.producer().client().fatal_error();
+        error.is_some_and(|(code, _)| code == Code::ClusterAuthorizationFailed)
+    }
+
+    /// Returns the error of a record that [`send`](Self::send) has refused.
+    pub(super) fn refusal(
+        &self,
+        code: Code,
+        topic: &str,
+        partition: i32,
+        has_key: bool,
+    ) -> RecordError {
+        let user = &self.producer().context().user;
+        if self.is_denied() {
+            return delivery_error::missing_write_acl(user, topic);
+        }
+        let error = delivery_error::record_error(code, WriteStatus::NotWritten, partition, has_key);
+        delivery_error::name_acl(error, code, user, topic)
+    }
+
+    /// Counts a record that has not got into the queue.
+    pub(super) fn count_error(&self, error: &RecordError) {
+        self.producer().context().count_error(error);
     }
 
     /// Makes the producer get its producer id, without which it sends nothing. librdkafka requests
@@ -281,6 +306,11 @@ struct DeliveryContext {
     sent_bytes: SentByteCounters,
     /// Whether there was a fatal error, after which nothing more can be sent.
     has_fatal_error: AtomicBool,
+    user: ClientUser,
+    /// Whether the user is that of a login or a role, and not the node's own.
+    is_of_caller: bool,
+    /// Whether Kafka refuses it a producer id, because the user may write to no topic.
+    is_denied: AtomicBool,
     deleted_topics: DeletedTopics,
     breaker: Arc<CircuitBreaker>,
     has_embedded_broker: bool,
@@ -308,7 +338,11 @@ impl ClientContext for DeliveryContext {
 
     fn error(&self, error: KafkaError, reason: &str) {
         self.refused_logins.note(&error);
-        if error.rdkafka_error_code() == Some(Code::Fatal) {
+        if reason.contains(NO_PRODUCER_ID) {
+            tracing::debug!(reason, "kafka refuses a producer");
+            self.is_denied.store(true, Ordering::Release);
+            self.has_fatal_error.store(true, Ordering::Release);
+        } else if error.rdkafka_error_code() == Some(Code::Fatal) {
             tracing::error!(reason, "a producer has failed and is replaced");
             self.has_fatal_error.store(true, Ordering::Release);
         }
@@ -328,16 +362,40 @@ impl ProducerContext for DeliveryContext {
             }
             Err((error, message)) => match error.rdkafka_error_code() {
                 Some(ffi::WITHDRAWN) => Err(pending_record.withdrawal_error()),
-                code => Err(failure(code.unwrap_or(Code::Fail), message)),
+                code => {
+                    let code = code.unwrap_or(Code::Fail);
+                    Err(self.explain(failure(code, message), code, message.topic()))
+                }
             },
         };
         self.metrics.queued.dec();
-        self.metrics.count_outcome(&outcome);
+        match &outcome {
+            Ok(_) => self.metrics.records.inc(),
+            Err(error) => self.count_error(error),
+        }
         pending_record.complete(outcome);
     }
 }
 
 impl DeliveryContext {
+    /// Names the ACL for whose lack a record was not written.
+    fn explain(&self, error: RecordError, code: Code, topic: &str) -> RecordError {
+        match error {
+            // The record was dropped when the producer failed.
+            RecordError::KafkaUnavailable(_) if self.is_denied.load(Ordering::Acquire) => {
+                delivery_error::missing_write_acl(&self.user, topic)
+            }
+            error => delivery_error::name_acl(error, code, &self.user, topic),
+        }
+    }
+
+    /// What a caller's own ACLs deny is no failure of the node, and raises no alert.
+    fn count_error(&self, error: &RecordError) {
+        if !(self.is_of_caller && matches!(error, RecordError::AccessDenied(_))) {
+            self.metrics.count_error(error);
+        }
+    }
+
     fn record_metadata(
         &self,
         message: &BorrowedMessage<'_>,

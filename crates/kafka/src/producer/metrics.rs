@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
 
-use super::record::{RecordError, RecordMetadata};
+use super::record::RecordError;
 
 #[derive(MetricStorage)]
 pub(super) struct ProducerMetrics {
@@ -96,13 +96,6 @@ impl ProducerMetrics {
         SentByteCounters {
             plain: of(&self.plain_bytes),
             sent: of(&self.sent_bytes),
-        }
-    }
-
-    pub(super) fn count_outcome(&self, outcome: &Result<RecordMetadata, RecordError>) {
-        match outcome {
-            Ok(_) => self.records.inc(),
-            Err(error) => self.count_error(error),
         }
     }
 

@@ -345,7 +345,10 @@ impl Producers {
                 return present.ok_or(error);
             }
         };
-        if slot.current().is_some_and(|it| it.has_fatal_error()) {
+        if slot
+            .current()
+            .is_some_and(|it| it.has_fatal_error() && !it.is_denied())
+        {
             inner.metrics.replaced.inc();
         }
         slot.set(Arc::clone(&made));

@@ -20,9 +20,9 @@ use super::enqueue::to_owned_headers;
 use super::record::Compression;
 use crate::client::ffi::{ResponseObserver, create_observed};
 use crate::client::{
-    AccountLogin, ClosedOnDrop, LibrdkafkaClient, LoggingContext, admit_client, code_to_error,
+    AccountLogin, ClosedOnDrop, LibrdkafkaClient, LoggingContext, NeededAcl, admit_client,
 };
-use crate::{Error, Kafka};
+use crate::{AclOperation, Error, Kafka};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -164,7 +164,10 @@ impl RecordWriter {
                         (*missing.insert(&record.to.topic)).clone(),
                     ])),
                     Ok(Err(Some(Code::MessageTimedOut))) => Err(Error::KafkaTimeout),
-                    Ok(Err(Some(code))) => Err(code_to_error(code)),
+                    Ok(Err(Some(code))) => {
+                        let needed = NeededAcl::topic(AclOperation::Write, &record.to.topic);
+                        Err(client.user.error(code, [needed]))
+                    }
                     _ => Err(Error::OutcomeUnknown(
                         "kafka did not confirm a record".to_owned(),
                     )),

@@ -219,7 +219,7 @@ impl KafkaStorage {
                 deleted => deleted,
             };
         };
-        self.admin().delete_topic_with_id(id).await?;
+        self.admin().delete_topic_with_id(&self.topic, id).await?;
         // A new queue with this name must not find the old log.
         while self.log_id().await? == Some(id) {
             sleep(DELETION_CHECK_INTERVAL).await;

@@ -21,6 +21,10 @@ pub(in crate::client) fn set_user_token(client: &mut ClientConfig, token: &str, 
     client.set(TOKEN_END, end.as_millis().to_string());
 }
 
+pub(in crate::client) fn has_user_token(client: &ClientConfig) -> bool {
+    client.get(TOKEN).is_some()
+}
+
 /// Takes the token of [`set_user_token`] out of the properties, with those for the node's own tokens.
 pub(in crate::client) fn take_user_token(client: &mut ClientConfig) -> Option<OauthToken> {
     let value = client.get(TOKEN)?.to_owned();

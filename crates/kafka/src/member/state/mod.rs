@@ -89,6 +89,10 @@ impl SubscriptionState {
         self.may_have_delivered = true;
     }
 
+    pub(crate) fn topic_names(&self) -> impl Iterator<Item = &TopicName> {
+        self.topics.names()
+    }
+
     /// Sets the topics that the session is subscribed to, with their numbers in cursors. Partitions of
     /// other topics must be revoked before the next response.
     pub(crate) fn set_topics(&mut self, numbers: BTreeMap<TopicName, u32>) {

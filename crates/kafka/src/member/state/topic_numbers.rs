@@ -24,6 +24,10 @@ impl TopicNumbers {
         Self::new(sorted.into_iter().zip(0..).collect())
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &TopicName> {
+        self.by_name.keys()
+    }
+
     pub(super) fn number_of(&self, topic: &TopicName) -> Option<u32> {
         self.by_name.get(topic).copied()
     }

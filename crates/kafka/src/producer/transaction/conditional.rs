@@ -20,7 +20,8 @@ use sluice_types::{Offset, OffsetAndMetadata, PartitionMap, Partitions};
 use super::producer::{
     Failure, GroupOffsets, TransactionRecord, TransactionalProducer, step_deadline,
 };
-use crate::client::{code_to_error, commit_list, ffi, partition_list, to_commits};
+use crate::AclOperation::Read;
+use crate::client::{NeededAcl, commit_list, ffi, partition_list, to_commits};
 use crate::{Error, RecordMetadata};
 
 /// The pauses between two reads, while a transaction is being completed.
@@ -107,7 +108,13 @@ impl TransactionalProducer {
             let error = match listed.and_then(to_commits) {
                 Ok(commits) => return Ok(commits),
                 Err(Code::GroupIdNotFound) => return Ok(Commits::new()),
-                Err(code) => code_to_error(code),
+                Err(code) => {
+                    let needed = [
+                        NeededAcl::group(Read, group),
+                        NeededAcl::topics(Read, commit.partitions.topics().keys()),
+                    ];
+                    self.client.user.error(code, needed)
+                }
             };
             failures += 1;
             let delay = READ_BACKOFF.delay(failures);

@@ -21,10 +21,12 @@ use sluice_types::{Partition, Timestamp, TopicName};
 
 use super::Commits;
 use crate::client::ffi::{ResponseObserver, create_observed};
-use crate::client::{self, ClosedOnDrop, Closer, LibrdkafkaClient, RefusedLogins};
+use crate::client::{self, ClientUser, ClosedOnDrop, Closer, LibrdkafkaClient, RefusedLogins};
 use crate::producer::config::override_properties;
 use crate::producer::deleted_topics::DeletedTopics;
-use crate::producer::delivery_error::{WriteStatus, may_concern_other_record, record_error};
+use crate::producer::delivery_error::{
+    WriteStatus, may_concern_other_record, name_acl, record_error,
+};
 use crate::producer::kafka_producer::confirmed_metadata;
 use crate::{Error, Feature, RecordMetadata};
 
@@ -216,7 +218,7 @@ impl TransactionalProducer {
         let sent = offsets.map_or(Ok(()), |offsets| self.send_offsets(offsets, step));
         let reports = client.context().wait_for_reports(step);
         // The error of a call can hide its cause, so the records are looked at first.
-        if let Some(refusal) = find_refusal(records, &reports) {
+        if let Some(refusal) = find_refusal(records, &reports, &client.user) {
             return Err(refusal);
         }
         sent.map_err(|cause| self.classify(cause))?;
@@ -305,15 +307,16 @@ impl TransactionalProducer {
             Code::TransactionalIdAuthorizationFailed | Code::ClusterAuthorizationFailed => {
                 let prefix = self.id.split(':').next().unwrap_or_default();
                 Error::AccessDenied(format!(
-                    "it may not use the transactional id {}; give its Kafka user the ACL Write \
+                    "{} may not use the transactional id {}; give it the ACL Write \
                      on transactional ids with the prefix {prefix}",
-                    self.id
+                    self.client.user, self.id
                 ))
             }
             Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed => {
                 Error::AccessDenied(format!(
-                    "{reason}; a transaction needs the ACL Write on the topics of its records, \
-                     and Read on the group and the topics of its offsets"
+                    "{reason}; for a transaction, {} needs the ACL Write on the topics of its \
+                     records, and Read on the group and the topics of its offsets",
+                    self.client.user
                 ))
             }
             Code::UnsupportedFeature
@@ -347,7 +350,11 @@ fn cause(error: KafkaError) -> (Code, String) {
 }
 
 /// Finds the first record that Kafka has refused. The others fail with it, with other errors.
-fn find_refusal(records: &[TransactionRecord], reports: &[Option<Report>]) -> Option<Failure> {
+fn find_refusal(
+    records: &[TransactionRecord],
+    reports: &[Option<Report>],
+    user: &ClientUser,
+) -> Option<Failure> {
     let mut all = records.iter().zip(reports).enumerate();
     all.find_map(|(index, (record, report))| {
         let code = (*report)?.err()?;
@@ -374,7 +381,7 @@ fn find_refusal(records: &[TransactionRecord], reports: &[Option<Report>]) -> Op
         Some(failure(Error::RecordRefused {
             index,
             topic: record.topic.clone(),
-            error: Box::new(error),
+            error: Box::new(name_acl(error, code, user, record.topic.as_str())),
         }))
     })
 }

@@ -1,0 +1,133 @@
+//! Tests what teams and operators learn when an ACL is missing.
+
+use reqwest::Method;
+use serde_json::json;
+use sluice_tests::kafka::AclOperation::{All, Describe, Read, Write};
+use sluice_tests::kafka::{AclOperation, Resource};
+use sluice_tests::{ApiResult, TestKafka, TestNodeBuilder, TestQueue, eventually, unique};
+
+use super::super::{DEADLINE, expect_denied, kafka};
+use super::{PASSWORD_PREFIX, add_team, add_user, login, node_builder, produce};
+
+async fn allow(user: &str, operations: &[AclOperation], resource: Resource<'_>) {
+    let allowed = kafka().await.allow(user, operations, resource).await;
+    allowed.unwrap();
+}
+
+/// Returns a node whose own Kafka user has no ACLs, and that user.
+pub(super) async fn node_without_acls(kafka: &TestKafka) -> (TestNodeBuilder, String) {
+    let user = unique("node");
+    add_user(kafka, &user).await;
+    let password = format!("{PASSWORD_PREFIX}{user}");
+    let builder = node_builder(kafka)
+        .await
+        .env("SLUICE_KAFKA__PROPERTIES__SASL_USERNAME", &user)
+        .env("SLUICE_KAFKA__PROPERTIES__SASL_PASSWORD", password);
+    (builder, user)
+}
+
+#[track_caller]
+fn expect_missing(result: ApiResult, user: &str, acl: &str) {
+    let detail = format!("Kafka refuses access: the user {user} lacks the ACL {acl}.");
+    let denied = expect_denied(result);
+    assert!(
+        denied.str_field("detail").ends_with(&detail),
+        "{}",
+        denied.text
+    );
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_user_the_operation_and_the_resource() {
+    let kafka = kafka().await;
+    let (node, node_user) = node_without_acls(kafka).await;
+    let node = node.start().await;
+    let team = add_team(kafka).await;
+    let user = unique("user");
+    add_user(kafka, &user).await;
+    let client = login(&node.client(), &user);
+    let on_topic = |operation: &str| format!("{operation} on the topic {team}");
+    let on_group = |operation: &str| format!("{operation} on the group {team}");
+    let subscription = json!({"group_id": team, "topics": [team], "auto_offset_reset": "latest"});
+
+    expect_missing(produce(&client, &team).await, &user, &on_topic("Describe"));
+    expect_missing(
+        client.subscribe(&subscription).await,
+        &user,
+        &on_group("Describe"),
+    );
+    allow(&user, &[Describe], Resource::Topic(&team)).await;
+    allow(&user, &[Read], Resource::Group(&team)).await;
+    kafka.fill(&team, 1, 10).await.unwrap();
+    expect_missing(
+        client.subscribe(&subscription).await,
+        &user,
+        &on_topic("Read"),
+    );
+    let path = format!("/api/topics/{team}");
+    for (method, path, body, operation) in [
+        (
+            Method::GET,
+            &format!("/messages/{team}"),
+            json!(null),
+            "Read",
+        ),
+        (Method::PATCH, &path, json!({"partitions": 2}), "Alter"),
+        (Method::DELETE, &path, json!(null), "Delete"),
+    ] {
+        let refused = client.call(method, path, body).await;
+        expect_missing(refused, &user, &on_topic(operation));
+    }
+
+    // Kafka refuses the whole producer of a user that may write to no topic, and otherwise the record.
+    let elsewhere = unique("other");
+    for granted in [&elsewhere, &team] {
+        for _ in 0..2 {
+            expect_missing(produce(&client, &team).await, &user, &on_topic("Write"));
+        }
+        allow(&user, &[Write], Resource::Topic(granted)).await;
+    }
+    eventually(DEADLINE, "the record is written", async || {
+        produce(&client, &team).await.status() == Some(200)
+    })
+    .await;
+    // The alerts produce_failing and producer_replaced follow these.
+    let metrics = node.admin().call(Method::GET, "/metrics", ()).await;
+    let metrics = metrics.expect(200).text;
+    assert!(metrics.contains("sluice_producer_replaced_total 0"));
+    let mut errors = metrics
+        .lines()
+        .filter(|it| it.starts_with("sluice_producer_errors_total{"));
+    assert_eq!(errors.find(|it| !it.ends_with(" 0")), None);
+
+    // Each refusal of a queue says what its node's user needs next.
+    let dead_letters = format!("{team}.dead-letters");
+    allow(&team, &[All], Resource::Topic(&dead_letters)).await;
+    let queue = TestQueue::named(&login(&node.client(), &team), &team, &[&team]);
+    let mut grants = vec![
+        (format!("the topic {team}."), Resource::Topic(&team)),
+        (format!("the group {team}."), Resource::Group(&team)),
+        (
+            format!("the topic {dead_letters}."),
+            Resource::Topic(&dead_letters),
+        ),
+        (
+            "the topic __sluice-deliveries-".to_owned(),
+            Resource::TopicsWithPrefix("__sluice-deliveries-"),
+        ),
+    ];
+    let mut result = queue.configure(json!({})).await;
+    while result.status() != Some(200) {
+        let denied = expect_denied(result);
+        let detail = denied.str_field("detail");
+        assert!(
+            detail.contains(&format!("the user {node_user} lacks the ACL ")),
+            "{detail}"
+        );
+        let named = grants.iter().position(|(name, _)| detail.contains(name));
+        let (_, resource) = grants.remove(named.expect(detail));
+        allow(&node_user, &[All], resource).await;
+        result = queue.configure(json!({})).await;
+    }
+    assert!(grants.len() <= 1, "{grants:?}");
+}

@@ -145,7 +145,7 @@ impl Monitor {
         {
             return lags;
         }
-        self.dated(self.measure_groups()).await
+        self.dated(self.measure_groups(peers)).await
     }
 
     /// Returns the number of the node's last event.

@@ -12,6 +12,7 @@ use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::needed_rights;
 use sluice_api_types::admin::{Alert, AlertKind, GroupPartition, GroupReading, Severity};
+use sluice_cluster::peers::Peers;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_kafka::client::LogBounds;
 use sluice_kafka::{Error, LogPosition};
@@ -223,7 +224,7 @@ impl Monitor {
         for session in self.recent_sessions(|_| true) {
             let group = groups.entry(session.group).or_default();
             group.add(&session.reading);
-            // The node that measures may never have seen the credentials of a login.
+            // Only the owner of a session measures as its login.
             group.kafka_user.take_if(|user| user.is_login());
         }
         groups
@@ -432,11 +433,28 @@ impl Monitor {
         })
     }
 
-    pub(crate) async fn measure_groups(&self) -> GroupLags {
-        let groups = self.recent_groups();
+    /// Fails if Kafka has left one of a group's topics out of `logs` because of its ACLs. The lag would
+    /// otherwise count as 0 there.
+    async fn require_shown(
+        &self,
+        reading: &GroupReading,
+        topics: &BTreeSet<TopicName>,
+        logs: &Logs,
+    ) -> Result<(), Error> {
+        let missing = topics.iter().filter(|it| !logs.topics().contains_key(*it));
+        let missing = Vec::from_iter(missing.cloned());
+        if !missing.is_empty() {
+            self.admin(identity_of(reading)).partitions(missing).await?;
+        }
+        Ok(())
+    }
+
+    /// Measures each of these groups as the Kafka user of its reading.
+    pub(crate) async fn measure_lags(&self, groups: &BTreeMap<GroupId, GroupReading>) -> GroupLags {
+        let read_now = self.topics_of_sessions();
         let deadline = Instant::now() + ROUND_TIMEOUT;
         let mut by_user = HashMap::<_, Vec<_>>::new();
-        for group in &groups {
+        for group in groups {
             let of_user = by_user.entry(group.1.kafka_user.clone()).or_default();
             of_user.push(group);
         }
@@ -449,10 +467,15 @@ impl Monitor {
                 let mut asking = Vec::new();
                 for &(group, reading) in next {
                     let logs = &logs;
+                    // A group that goes on without one of its topics may have lost the ACLs for it.
+                    let topics = read_now.get(group).unwrap_or(&reading.topics);
                     asking.push(async move {
                         let offsets = match logs {
                             Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
-                            Ok(logs) => self.offsets_within(group, reading, logs).await,
+                            Ok(logs) => match self.require_shown(reading, topics, logs).await {
+                                Ok(()) => self.offsets_within(group, reading, logs).await,
+                                Err(error) => Err(error),
+                            },
                             Err(error) => Err(error.clone()),
                         };
                         (group, offsets)
@@ -464,17 +487,31 @@ impl Monitor {
         let known = measured.iter().flat_map(|(_, offsets)| offsets);
         let positions = Vec::from_iter(known.flat_map(GroupOffsets::positions));
         self.look_up_timestamps(&positions).await;
-        let served = self.groups_with_sessions();
         let mut lags = GroupLags::new();
         for (group, offsets) in measured {
             let mut lag = match offsets {
                 Ok(offsets) => GroupLag::of(self.with_ages(&offsets), offsets.alerts),
-                Err(error) => GroupLag::unknown(&error, served.contains(group)),
+                Err(error) => GroupLag::unknown(&error, read_now.contains_key(group)),
             };
             for alert in &mut lag.alerts {
                 alert.note_topics(&groups[group].topics);
             }
             lags.insert(group.clone(), lag);
+        }
+        lags
+    }
+
+    pub(crate) async fn measure_groups(&self, peers: &impl Peers) -> GroupLags {
+        let of_logins = self.collect_login_lags(peers).await;
+        let mut groups = self.recent_groups();
+        groups.retain(|id, _| !of_logins.known.contains_key(id));
+        let mut lags = self.measure_lags(&groups).await;
+        lags.extend(of_logins.known);
+        for group in &of_logins.pending {
+            // Without this, each new group would raise an alert for one round.
+            if let Some(lag) = lags.get_mut(group).filter(|it| it.topics.is_none()) {
+                lag.alerts.clear();
+            }
         }
         let records = |lag: &GroupLag| lag.records().map(i64::unsigned_abs);
         let total = (
@@ -490,9 +527,14 @@ impl Monitor {
         lags
     }
 
-    fn groups_with_sessions(&self) -> BTreeSet<GroupId> {
-        let sessions = self.registry().list(None, None, usize::MAX);
-        sessions.iter().map(|it| it.spec.group_id.clone()).collect()
+    /// Returns the groups that have sessions, with the topics that these read.
+    fn topics_of_sessions(&self) -> BTreeMap<GroupId, BTreeSet<TopicName>> {
+        let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
+        for session in self.registry().list(None, None, usize::MAX) {
+            let topics = groups.entry(session.spec.group_id.clone()).or_default();
+            topics.extend(reading_of_session(&session).topics);
+        }
+        groups
     }
 
     pub(crate) fn current_lags(&self) -> Option<Arc<Measurement<GroupLags>>> {
@@ -506,13 +548,13 @@ impl Monitor {
             self.group_lags.refresh();
             return Vec::new();
         };
-        let served = self.groups_with_sessions();
+        let served = self.topics_of_sessions();
         let groups = self.recent_groups();
         let now = self.now().as_millis();
         let backlogs = self.backlogs.lock();
         let mut found = Vec::new();
         for (id, lag) in &lags.value {
-            let has_sessions = served.contains(id);
+            let has_sessions = served.contains_key(id);
             // A queue that has taken the group over has alerts of its own.
             if !has_sessions && self.registry().queue_of_group(id).is_some() {
                 continue;

@@ -19,6 +19,7 @@
 //!   exchange.rs     copies the events and rates of other nodes, so that they outlive these
 //!   recent_sessions.rs  the sessions of the last hours, and the deletion of their groups
 //!   groups.rs       the lag of consumer groups, also as a metric
+//!   login_lags.rs   measures it as the Kafka login of a session
 //!   group_principals.rs  the principal that an alert about a group names
 //!   queues.rs       the depths and alerts of queues
 //!   queue_rates.rs  how many of their messages finish and fail
@@ -44,6 +45,7 @@ mod findings;
 mod group_principals;
 mod groups;
 mod log_ends;
+mod login_lags;
 mod measured;
 mod monitor;
 mod node_rules;
@@ -70,6 +72,7 @@ pub use events::EventLog;
 pub use exchange::{EventBatch, EventsQuery, LagsQuery};
 pub use findings::{Findings, FindingsQuery};
 pub use groups::GroupLag;
+pub use login_lags::LoginLagsQuery;
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use overload::{Activity, Flow, Overload};

@@ -72,6 +72,7 @@ pub struct Monitor {
     pub(crate) samples: Mutex<Samples>,
     pub(crate) own_log_ends: Measured<()>,
     pub(crate) group_lags: Arc<Measured<GroupLags>>,
+    pub(crate) login_lags: Measured<GroupLags>,
     pub(crate) checked_queues: Arc<Mutex<CheckedQueues>>,
     /// Notified when an operator asks for what the checks of queues find.
     pub(crate) queue_check_wanted: Notify,
@@ -151,6 +152,7 @@ impl Monitor {
             samples: Mutex::default(),
             own_log_ends: Measured::default(),
             group_lags,
+            login_lags: Measured::default(),
             checked_queues,
             queue_check_wanted: Notify::new(),
             snapshot_source: OnceLock::new(),
@@ -194,6 +196,7 @@ impl Monitor {
         let interval = self.parts.settings.lag_interval;
         let is_first = || self.is_first();
         let find_alerts = || self.dated(self.find_alerts());
+        let measure_logins = || self.dated(self.measure_own_login_lags());
         self.alerts.refresh();
         let ends = &self.own_log_ends;
         let groups = &self.group_lags;
@@ -210,6 +213,7 @@ impl Monitor {
                 || self.dated(self.measure_own_log_ends())
             ),
             groups.run(interval, is_first, || self.copy_or_measure_groups(&peers)),
+            self.login_lags.run(interval, || false, measure_logins),
         );
     }
 

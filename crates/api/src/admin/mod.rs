@@ -17,8 +17,8 @@ mod usage;
 
 use sluice_cluster::peers::{PeerCall, ask_living_nodes};
 use sluice_monitor::{
-    AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, QueueRateHistoryQuery,
-    QueueRatesQuery,
+    AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, LoginLagsQuery,
+    QueueRateHistoryQuery, QueueRatesQuery,
 };
 use sluice_services::RateUsageQuery;
 use tokio::time::Instant;
@@ -84,6 +84,7 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     query_route!(QueueRateHistoryQuery, alerts::queue_rates),
     query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
     query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
+    query_route!(LoginLagsQuery, |state, _| state.monitor.latest_login_lags()),
     query_route!(QueueRatesQuery, |state, _| state.monitor.queue_rates()),
 ];
 

@@ -1,6 +1,6 @@
 //! Reports on the client port, which shows a principal only its own groups, sessions and queues.
 
-use sluice_api_types::admin::{GroupList, GroupQuery, ListLimit};
+use sluice_api_types::admin::{AlertKind, GroupList, GroupQuery, ListLimit};
 
 use super::{
     DELAY_NOTE, REQUEST_TIMEOUT, Report, alerts_table, count_serious, display, fetch_all_alerts,
@@ -23,7 +23,12 @@ pub(super) async fn check(client: &Client) -> Result<Report, Failure> {
     let tables = alerts_table(&alerts) + &groups_table(&groups);
     let (exit_status, text) = match count_serious(&alerts.alerts) {
         0 => {
-            let summary = "Your groups, sessions and queues need no attention.";
+            let mut kinds = alerts.alerts.iter().map(|it| it.kind);
+            let summary = if kinds.any(|kind| kind == AlertKind::BacklogUnknown) {
+                "There is no warning, but the lag of some of your groups is not known."
+            } else {
+                "Your groups, sessions and queues need no attention."
+            };
             (EXIT_SUCCESS, format!("{summary}\n\n{tables}{DELAY_NOTE}"))
         }
         serious => {

@@ -4,6 +4,7 @@
 mod capacity;
 mod claims;
 mod failover;
+mod lag;
 mod refusals;
 mod revocation;
 mod schemas;

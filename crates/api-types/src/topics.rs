@@ -21,9 +21,9 @@ pub struct TopicDescription {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub own_configs: Vec<String>,
-    /// All partitions, in their order.
+    /// All partitions, in their order. Empty after a change by a Kafka user that may not describe them.
     pub partitions: Vec<PartitionDescription>,
-    /// Only after partitions were added: a text for people, which says that keys move.
+    /// A text for people: that keys move after partitions were added, or why `partitions` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub warning: Option<String>,

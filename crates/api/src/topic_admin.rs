@@ -69,7 +69,8 @@ impl<'a> TopicAdmin<'a> {
         Err(Problem::new(Code::TopicManagementDisabled, detail))
     }
 
-    /// Returns the partitions of the new topic; none if the settings were only validated.
+    /// Returns the partitions of the new topic; none if the settings were only validated, or if Kafka
+    /// hides them.
     pub(crate) async fn create(
         &self,
         settings: TopicSettings,
@@ -112,7 +113,13 @@ impl<'a> TopicAdmin<'a> {
                 "validate_only": change.is_validate_only,
             })
         });
-        let before = self.count_partitions().await?;
+        // The ACL `AlterConfigs` does not include `Describe`, which counting needs.
+        let has_only_configs = change.partitions.is_none() && !change.configs.is_empty();
+        let before = if has_only_configs {
+            0
+        } else {
+            self.count_partitions().await?
+        };
         let total = change.partitions.unwrap_or(before);
         if total < before {
             let reason = format!("the topic has {before} partitions, and none can be removed");

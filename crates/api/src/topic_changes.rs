@@ -4,7 +4,7 @@ use sluice_api_types::topics::{ChangeTopicRequest, DeleteTopicQuery, KEYS_MOVE};
 
 use crate::prelude::*;
 use crate::topic_admin::{TopicAdmin, TopicChange, managing_rights};
-use crate::topics::describe_topic;
+use crate::topics::{describe_topic, hidden_topic};
 
 operation! {
     /// Adds partitions to a topic, or changes its settings.
@@ -66,7 +66,14 @@ async fn change(
         is_validate_only: false,
     };
     let added = TopicAdmin::new(request, &topic)?.change(&change).await?;
-    let mut described = describe_topic(request, topic).await.map_err(|problem| {
+    let described = describe_topic(request, topic.clone()).await;
+    if described
+        .as_ref()
+        .is_err_and(|it| it.code == Code::KafkaAccessDenied)
+    {
+        return Reply::json(&hidden_topic(topic));
+    }
+    let mut described = described.map_err(|problem| {
         let detail = format!(
             "The topic was changed, but cannot be described. {}",
             problem.detail

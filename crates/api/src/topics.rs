@@ -138,6 +138,18 @@ pub(crate) async fn describe_topic(
     })
 }
 
+/// Returns the response to a change of a topic that the caller's Kafka user may not describe.
+pub(crate) fn hidden_topic(topic: TopicName) -> TopicDescription {
+    let warning = "The request has succeeded. Kafka does not show the topic, because the user lacks the ACL Describe on it.";
+    TopicDescription {
+        topic: ApiTopicName(topic),
+        configs: BTreeMap::new(),
+        own_configs: Vec::new(),
+        partitions: Vec::new(),
+        warning: Some(warning.to_owned()),
+    }
+}
+
 operation! {
     /// Creates a topic.
     ///
@@ -181,6 +193,10 @@ async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply
         ..TopicSettings::default()
     };
     let partitions = TopicAdmin::new(request, &topic.0)?.create(settings).await?;
+    let status = StatusCode::CREATED;
+    if partitions.is_empty() {
+        return Ok(Reply::json(&hidden_topic(topic.0))?.with_status(status));
+    }
     let first = sluice_types::Offset::ZERO;
     let end = sluice_types::Offset::ZERO;
     let described = partitions
@@ -193,5 +209,5 @@ async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply
         warning: None,
         partitions: described.collect(),
     })?;
-    Ok(response.with_status(StatusCode::CREATED))
+    Ok(response.with_status(status))
 }

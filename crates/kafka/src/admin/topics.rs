@@ -35,7 +35,7 @@ pub struct Reassignment {
 
 impl Admin<'_> {
     /// Creates a topic, and returns its partitions when a broker reports them. There are none if
-    /// the settings were only validated.
+    /// the settings were only validated, or if the user may not describe the topic.
     ///
     /// # Errors
     /// [`Error::TopicExists`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
@@ -141,6 +141,8 @@ impl Admin<'_> {
                     }
                 }
                 Err(Error::TopicNotFound(_)) => {}
+                // The ACL `Create` does not include `Describe`.
+                Err(Error::AccessDenied(_)) => return Ok(Vec::new()),
                 Err(error) => return Err(unknown(error.to_string())),
             }
             tokio::time::sleep(METADATA_DELAY).await;

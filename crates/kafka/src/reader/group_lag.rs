@@ -26,7 +26,7 @@ pub struct LagRequest {
 
 impl TopicTail {
     /// Asks Kafka how many offsets follow those of a group, including those of open transactions. Returns 0
-    /// if none of them can be a record for `read_committed`.
+    /// if none of them can be a record for `read_committed`, which it sees only with the ACL `Read`.
     ///
     /// # Errors
     /// [`Error::TopicNotFound`], [`Error::LimitReached`]. If Kafka refuses a request, or does not respond for
@@ -105,7 +105,8 @@ fn find_record(
                     unread.remove(&at);
                 }
             }
-            Some(ReadEvent::Denied(error)) => return Err(error),
+            // Kafka's own tool shows a lag with only the ACL `Describe`.
+            Some(ReadEvent::Denied(_)) => return Ok((None, true)),
             Some(ReadEvent::PartitionMissing | ReadEvent::Other) | None => {}
         }
     }

@@ -2,12 +2,12 @@
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::kafka::AclOperation::{All, Describe, Read, Write};
+use sluice_tests::kafka::AclOperation::{All, AlterConfigs, Create, Describe, Read, Write};
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{ApiResult, TestKafka, TestNodeBuilder, TestQueue, eventually, unique};
 
 use super::super::{DEADLINE, expect_denied, kafka};
-use super::{PASSWORD_PREFIX, add_team, add_user, login, node_builder, produce};
+use super::{PASSWORD_PREFIX, add_team, add_user, login, node_builder, produce, shared_node};
 
 async fn allow(user: &str, operations: &[AclOperation], resource: Resource<'_>) {
     let allowed = kafka().await.allow(user, operations, resource).await;
@@ -130,4 +130,37 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
         result = queue.configure(json!({})).await;
     }
     assert!(grants.len() <= 1, "{grants:?}");
+}
+
+#[tokio::test]
+async fn a_request_needs_no_more_acls_than_kafkas_own_tool() {
+    let kafka = kafka().await;
+    let name = unique("team");
+    add_user(kafka, &name).await;
+    let client = login(&shared_node().await.client(), &name);
+    let topic = Resource::Topic(&name);
+
+    allow(&name, &[Create], topic).await;
+    let body = json!({"topic": name, "partitions": 1});
+    let created = client.call(Method::POST, "/api/topics", body).await;
+    assert!(
+        created
+            .expect(201)
+            .str_field("warning")
+            .contains("Describe")
+    );
+    kafka.fill(&name, 3, 10).await.unwrap();
+
+    allow(&name, &[AlterConfigs], topic).await;
+    let path = format!("/api/topics/{name}");
+    let body = json!({"configs": {"retention.ms": "86400000"}});
+    client.call(Method::PATCH, &path, body).await.expect(200);
+
+    allow(&name, &[Describe], topic).await;
+    let described = client.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(described["configs"]["retention.ms"], "86400000");
+    allow(&name, &[Describe], Resource::Group(&name)).await;
+    let path = format!("/api/groups/{name}/lag?topics={name}");
+    let lag = client.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(lag["lag_records"], 3);
 }

@@ -32,6 +32,11 @@ pub struct WhoamiResponse {
     /// The consumer groups that it may use, and the queues on whose messages it may work.
     #[schema(value_type = Vec<String>)]
     pub groups: BTreeSet<String>,
+    /// `true` if Kafka's ACLs decide what it may do, because it has a Kafka login or a role with its own
+    /// Kafka user. The lists then show only what the access rules leave to them. Otherwise absent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub kafka_acls_decide: bool,
     pub limits: PrincipalLimits,
     /// The queues that it may create, change and delete.
     #[schema(value_type = Vec<String>)]

@@ -46,10 +46,13 @@ async fn openapi(request: &RequestContext, _: NoParameters) -> Result<Reply, Pro
     let text = match cache.get() {
         Some(text) => text.clone(),
         None => {
-            let text =
-                serde_json::to_vec(&openapi_document(port, has_access_rules)).map_err(|error| {
-                    Problem::internal(format!("cannot encode the openapi document: {error}"))
-                })?;
+            let mut document = openapi_document(port, has_access_rules);
+            if request.state().access.logins.is_some() {
+                document.add_kafka_logins();
+            }
+            let text = serde_json::to_vec(&document).map_err(|error| {
+                Problem::internal(format!("cannot encode the openapi document: {error}"))
+            })?;
             cache.get_or_init(|| Bytes::from(text)).clone()
         }
     };

@@ -20,6 +20,7 @@ operation! {
     /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `push_queues`, `view_schemas`, `register_schemas`,
     /// `manage_topics`, `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
     /// begin like this. Without access control, `principal` is `null`, and everything is allowed.
+    /// With `kafka_acls_decide`, a request also needs Kafka's ACLs, so `*` does not mean everything.
     WHOAMI: GET "/api/whoami" => serve_here(whoami),
     access: OwnIdentity,
     errors: &[],
@@ -59,6 +60,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         credential: caller.credential().map(ApiCredentialKind),
         deny: listed(|role| &role.deny, false),
         groups: listed(|role| &role.groups, true),
+        kafka_acls_decide: caller.kafka_user().is_some(),
         limits: PrincipalLimits {
             max_partitions: bounds.map(|it| it.max_partitions),
             produce_bytes_per_second: rights.and_then(Rights::produce_rate).map(Rate::per_second),

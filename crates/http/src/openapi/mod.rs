@@ -49,6 +49,32 @@ pub struct Document {
     components: Value,
 }
 
+impl Document {
+    /// Offers the scheme Basic wherever a token can be sent.
+    pub fn add_kafka_logins(&mut self) {
+        self.components["securitySchemes"][BASIC] = json!({
+            "type": "http",
+            "scheme": "basic",
+            "description": "A Kafka user and its password. Kafka's ACLs decide what it may do",
+        });
+        let items = self.paths.paths.paths.values_mut();
+        let operations = items.flat_map(|it| {
+            [
+                &mut it.get,
+                &mut it.put,
+                &mut it.post,
+                &mut it.patch,
+                &mut it.delete,
+            ]
+        });
+        let of_operations = operations.flatten().map(|it| &mut it.security);
+        for alternatives in of_operations.chain([&mut self.paths.security]).flatten() {
+            // In Ruby's client, the last scheme wins.
+            alternatives.insert(0, requirement(BASIC));
+        }
+    }
+}
+
 /// Describes the APIs that a port serves. With access rules, the document says which requests need
 /// a credential. Only APIs with the dialect of Sluice can have described routes.
 pub fn create_document(
@@ -177,6 +203,8 @@ fn common_headers() -> [Parameter; 3] {
 /// client of openapi-generator sends every scheme of an operation, even those without a value, so
 /// an empty `Basic` would replace its token.
 const BEARER: &str = "bearer";
+/// Only a node with Kafka logins offers it, for the same reason.
+const BASIC: &str = "basic";
 const TICKET: &str = "ticket";
 
 /// Adds the HTTP authentication schemes to the OpenAPI document, so that generated clients and the

@@ -148,6 +148,17 @@ async fn a_login_needs_an_encrypted_connection_and_the_admin_port_needs_none() {
     let me = through_proxy("https").await.expect(200);
     assert_eq!(me["principal"], format!("kafka/{team}"));
     assert_eq!(me["credential"], "kafka_login");
+    assert_eq!(me["kafka_acls_decide"], true);
+    let document = client
+        .call(Method::GET, "/openapi.json", ())
+        .await
+        .expect(200);
+    assert_eq!(
+        document["components"]["securitySchemes"]["basic"]["scheme"],
+        "basic"
+    );
+    let schemes = &document["paths"]["/api/whoami"]["get"]["security"];
+    assert_eq!(*schemes, json!([{"basic": []}, {"bearer": []}]));
     through_proxy("http")
         .await
         .expect_problem(403, "tls_required");

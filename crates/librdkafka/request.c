@@ -90,8 +90,9 @@ rd_kafka_resp_err_t sluice_request(rd_kafka_t *rk,
         return response.err;
 }
 
-/* Blocks. Like rd_kafka_metadata, which takes only one topic or all. There must be at least one name,
- * and none twice. The caller frees `*metadata` with rd_kafka_metadata_destroy. */
+/* Blocks. Like rd_kafka_metadata, which takes only one topic or all. No name may be there twice.
+ * Without names, it asks only for the brokers.
+ * The caller frees `*metadata` with rd_kafka_metadata_destroy. */
 rd_kafka_resp_err_t sluice_metadata(rd_kafka_t *rk,
                                     const char *const *names,
                                     size_t count,
@@ -116,7 +117,10 @@ rd_kafka_resp_err_t sluice_metadata(rd_kafka_t *rk,
                 rko     = rd_kafka_op_new(RD_KAFKA_OP_METADATA);
                 rd_kafka_op_set_replyq(rko, replies, 0);
                 rko->rko_u.metadata.force = 1;
-                rd_kafka_MetadataRequest(rkb, &topics, NULL, "application requested",
+                /* librdkafka does this only for requests with topics, because it repeats no others. */
+                if (count == 0)
+                        rd_kafka_rebootstrap_tmr_start_maybe(rk);
+                rd_kafka_MetadataRequest(rkb, count > 0 ? &topics : NULL, NULL, "application requested",
                                          rd_false /* create topics */, rd_false /* update the group */,
                                          -1 /* same subscription */, rd_false /* racks */, rko);
                 rd_list_destroy(&topics);

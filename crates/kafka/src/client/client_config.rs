@@ -22,7 +22,7 @@ pub enum GroupMembership<'a> {
 }
 
 /// The group id of consumers without a group, because librdkafka requires one for every assignment.
-/// No consumer joins this group or commits to it.
+/// No consumer joins this group or commits to it, and `29-no-coordinator.patch` keeps it from Kafka.
 pub const UNUSED_GROUP_ID: &str = "sluice-no-group";
 
 /// Sluice's own settings. Comments explain the numbers that differ from librdkafka's defaults.

@@ -30,9 +30,6 @@ use crate::{AclOperation, Config, Error};
 /// How long callbacks are processed in one call. The call takes as long if there are none.
 const CALLBACK_TIME: Duration = Duration::from_millis(1);
 
-/// The topic of a request that only needs the brokers: librdkafka cannot ask for none. It need not
-/// exist.
-const CHECKED_TOPIC: &str = "__consumer_offsets";
 /// A check can take a thread for each.
 const MAX_CHECKED_BROKERS: usize = 8;
 
@@ -344,9 +341,8 @@ impl KafkaCluster {
 
     /// Fetches the list of brokers.
     pub(crate) fn brokers(&self, deadline: Deadline) -> Result<Vec<BrokerMetadata>, Error> {
-        let topic = CHECKED_TOPIC.parse().expect("a valid name");
-        let metadata = self.topics_metadata(&BTreeSet::from([&topic]), deadline)?;
-        Ok(metadata.brokers)
+        let request = |wait| ffi::brokers_metadata(self.native(), wait);
+        Ok(self.ask_any_broker(deadline, request)?.brokers)
     }
 
     /// Repeats a request for metadata until a broker responds. `request` gets the time for one
@@ -366,9 +362,7 @@ impl KafkaCluster {
             match request(try_timeout(deadline)) {
                 Ok(metadata) => {
                     self.note_response(asked_at);
-                    let brokers = metadata.brokers.iter();
-                    let addresses =
-                        brokers.map(|it| known_brokers::join_address(&it.host, it.port));
+                    let addresses = metadata.brokers.iter().map(known_brokers::address);
                     self.note_brokers(addresses.collect());
                     return Ok(metadata);
                 }
@@ -392,13 +386,13 @@ impl KafkaCluster {
         }
         self.run_callbacks();
         let asked_at = Instant::now();
-        match self.client.fetch_metadata(Some(CHECKED_TOPIC), wait) {
+        match ffi::brokers_metadata(self.native(), wait) {
             Ok(metadata) => {
-                let brokers = metadata.brokers().iter().take(MAX_CHECKED_BROKERS);
-                let brokers = brokers.map(|it| (it.id(), known_brokers::address(it)));
+                let brokers = metadata.brokers.iter().take(MAX_CHECKED_BROKERS);
+                let brokers = brokers.map(|it| (it.id, known_brokers::address(it)));
                 *self.checked_brokers.lock() = brokers.collect();
                 self.note_response(asked_at);
-                let addresses = metadata.brokers().iter().map(known_brokers::address);
+                let addresses = metadata.brokers.iter().map(known_brokers::address);
                 self.note_brokers(addresses.collect());
                 Ok(())
             }
@@ -429,7 +423,7 @@ impl KafkaCluster {
     /// Returns whether this broker responds within `wait`.
     pub(crate) fn responds(&self, broker: i32, wait: Duration) -> bool {
         let asked_at = Instant::now();
-        let responds = ffi::leaders_known_to(self.native(), broker, &[CHECKED_TOPIC], wait).is_ok();
+        let responds = ffi::brokers_known_to(self.native(), broker, wait).is_ok();
         if responds {
             self.note_response(asked_at);
         }

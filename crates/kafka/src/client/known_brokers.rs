@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use rdkafka::metadata::MetadataBroker;
+
+use crate::admin::BrokerMetadata;
 
 /// While no broker responds, a client has a thread for each bootstrap address.
 const MAX_ADDED: usize = 3;
@@ -14,8 +15,8 @@ const MAX_ADDED: usize = 3;
 static KNOWN: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
 static NEXT_START: AtomicUsize = AtomicUsize::new(0);
 
-pub(super) fn address(broker: &MetadataBroker) -> String {
-    join_address(broker.host(), broker.port())
+pub(super) fn address(broker: &BrokerMetadata) -> String {
+    join_address(&broker.host, broker.port)
 }
 
 pub(super) fn join_address(host: &str, port: i32) -> String {

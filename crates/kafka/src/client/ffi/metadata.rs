@@ -62,6 +62,25 @@ pub(crate) fn topics_metadata<C: ClientContext>(
     if topics.is_empty() {
         return Ok(TopicsMetadata::default());
     }
+    named_metadata(client, topics, wait)
+}
+
+/// *Blocking.* Asks any broker for all brokers. It names no topic, so it needs no ACL.
+///
+/// # Errors
+/// No broker responded in time.
+pub(crate) fn brokers_metadata<C: ClientContext>(
+    client: &Client<C>,
+    wait: Duration,
+) -> Result<TopicsMetadata, KafkaError> {
+    named_metadata(client, &BTreeSet::new(), wait)
+}
+
+fn named_metadata<C: ClientContext>(
+    client: &Client<C>,
+    topics: &BTreeSet<&TopicName>,
+    wait: Duration,
+) -> Result<TopicsMetadata, KafkaError> {
     let names = topics.iter().map(|topic| c_string(topic.as_str()));
     let names: Result<Vec<_>, _> = names.collect();
     let names = names.map_err(KafkaError::MetadataFetch)?;

@@ -59,7 +59,7 @@ pub(crate) use conflicts::find_conflict;
 pub(crate) use conversion::read_list;
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use metadata::{
-    TopicsMetadata, all_metadata, request_missing_metadata, topics_metadata,
+    TopicsMetadata, all_metadata, brokers_metadata, request_missing_metadata, topics_metadata,
 };
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};

@@ -1,10 +1,14 @@
 //! Tests what teams and operators learn when an ACL is missing.
 
+use std::fs;
+
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::AclOperation::{All, AlterConfigs, Create, Describe, Read, Write};
 use sluice_tests::kafka::{AclOperation, Resource};
-use sluice_tests::{ApiResult, TestKafka, TestNodeBuilder, TestQueue, eventually, unique};
+use sluice_tests::{
+    ApiResult, EventReader, TestKafka, TestNodeBuilder, TestQueue, eventually, unique,
+};
 
 use super::super::{DEADLINE, expect_denied, kafka};
 use super::{PASSWORD_PREFIX, add_team, add_user, login, node_builder, produce, shared_node};
@@ -15,7 +19,7 @@ async fn allow(user: &str, operations: &[AclOperation], resource: Resource<'_>) 
 }
 
 /// Returns a node whose own Kafka user has no ACLs, and that user.
-pub(super) async fn node_without_acls(kafka: &TestKafka) -> (TestNodeBuilder, String) {
+async fn node_without_acls(kafka: &TestKafka) -> (TestNodeBuilder, String) {
     let user = unique("node");
     add_user(kafka, &user).await;
     let password = format!("{PASSWORD_PREFIX}{user}");
@@ -163,4 +167,45 @@ async fn a_request_needs_no_more_acls_than_kafkas_own_tool() {
     let path = format!("/api/groups/{name}/lag?topics={name}");
     let lag = client.call(Method::GET, &path, ()).await.expect(200);
     assert_eq!(lag["lag_records"], 3);
+}
+
+#[tokio::test]
+async fn a_node_and_its_readers_cause_no_denial_in_kafkas_log() {
+    let kafka = kafka().await;
+    let (node, node_user) = node_without_acls(kafka).await;
+    let node = node.start().await;
+    let team = add_team(kafka).await;
+    let client = login(&node.client(), &team);
+    let subscription = json!({"consumer_id": "worker", "group_id": team, "topics": [team],
+        "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
+    client.subscribe(subscription).await.expect(200);
+    let _stream =
+        EventReader::open(client.request(Method::GET, &format!("/api/topics/{team}/stream"))).await;
+    // The node checks Kafka several times during this poll.
+    let polled = client.consume("worker", json!({"timeout_ms": 3_000})).await;
+    assert!(polled.expect(200).records().is_empty());
+    produce(&client, &team).await.expect(200);
+    for path in [&format!("/messages/{team}"), "/api/groups"] {
+        client.call(Method::GET, path, ()).await.expect(200);
+    }
+
+    let foreign = unique("foreign");
+    expect_denied(produce(&client, &foreign).await);
+    let log_file = kafka.brokers()[0].log_file();
+    let log = eventually(DEADLINE, "kafka logs a denial", async || {
+        let log = fs::read_to_string(&log_file).unwrap();
+        if log.contains(&foreign) {
+            Ok(log)
+        } else {
+            Err("it has not")
+        }
+    })
+    .await;
+    let denials = [node_user, team].map(|user| format!("User:{user} is Denied"));
+    let lines = log
+        .lines()
+        .filter(|line| denials.iter().any(|it| line.contains(it)));
+    let (expected, others): (Vec<_>, Vec<_>) = lines.partition(|it| it.contains(&foreign));
+    assert!(!expected.is_empty());
+    assert_eq!(others, [""; 0]);
 }

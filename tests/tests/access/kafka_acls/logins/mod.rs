@@ -258,8 +258,8 @@ async fn a_refused_password_gets_a_reason_and_the_key_of_a_gateway_is_ignored() 
         (format!("{user}:\t{password}").as_bytes(), "white space"),
         (format!("{user}:{password} ").as_bytes(), "SCRAM-SHA-512"),
         // This user has a password only for PLAIN.
-        (b"bob:bob-secret", "SCRAM-SHA-512"),
-        (b"bob:schl\xfcssel", "UTF-8"),
+        (b"bob:bob-secret".as_slice(), "SCRAM-SHA-512"),
+        (b"bob:schl\xfcssel".as_slice(), "UTF-8"),
     ] {
         let refused = send(credential).await.expect_problem(401, "unauthorized");
         let detail = refused.str_field("detail");

@@ -185,7 +185,7 @@ async fn a_node_and_its_readers_cause_no_denial_in_kafkas_log() {
     let polled = client.consume("worker", json!({"timeout_ms": 3_000})).await;
     assert!(polled.expect(200).records().is_empty());
     produce(&client, &team).await.expect(200);
-    for path in [&format!("/messages/{team}"), "/api/groups"] {
+    for path in [format!("/messages/{team}").as_str(), "/api/groups"] {
         client.call(Method::GET, path, ()).await.expect(200);
     }
 

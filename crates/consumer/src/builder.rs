@@ -1,13 +1,13 @@
 //! Configures and creates a consumer. All settings are checked before the first request to Kafka.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use sluice_kafka::client::{
     AccountLogin, CircuitBreaker, Closer, KafkaCluster, KafkaConsumer, UNUSED_GROUP_ID, base_config,
 };
-use sluice_kafka::member::GroupConnection;
+use sluice_kafka::member::{GroupConnection, RETRY_DELAY};
 use sluice_kafka::transaction::ProducerPool;
 use sluice_kafka::{Config, Error};
 use sluice_runtime::{BlockingPool, Deadline};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::consumer::Consumer;
 use super::recreated::ConnectFn;
 use super::transaction::Transactional;
-use super::worker::{ConsumerSettings, Worker};
+use super::worker::{ConsumerSettings, Worker, first_metadata};
 
 /// How long Kafka may take to describe the topics.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,7 +112,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets where to start in a partition if the group has committed nothing, and where to continue
+    /// Sets where to start in a topic in which the group has committed nothing, and where to continue
     /// if the position is beyond the log. The default is `Latest`. A position below the log continues
     /// at the oldest record, unless the reset is `None`.
     ///
@@ -191,7 +191,7 @@ impl ConsumerBuilder {
         let settings = self.settings()?;
         let config = self.config();
         let (blocking, closer) = shared_threads()?;
-        let (counts, ids) = {
+        let (cluster, counts, ids) = {
             let config = config.clone();
             let topics = settings.topics.clone();
             let closer = closer.clone();
@@ -200,7 +200,8 @@ impl ConsumerBuilder {
                 let cluster = KafkaCluster::new(&config, &AccountLogin::default(), breaker, closer);
                 let cluster = cluster.map_err(to_setting_error)?;
                 let counts = cluster.describe_topics(&topics, Deadline::after(DESCRIBE_TIMEOUT))?;
-                Ok::<_, Error>((counts, cluster.topic_ids(&topics, FIRST_IDS_TIMEOUT)))
+                let ids = cluster.topic_ids(&topics, FIRST_IDS_TIMEOUT);
+                Ok::<_, Error>((Arc::new(cluster), counts, ids))
             };
             blocking.run(describe).await??
         };
@@ -213,6 +214,14 @@ impl ConsumerBuilder {
         if !missing.is_empty() {
             return Err(Error::TopicNotFound(missing));
         }
+        let all = Partitions::all_of(&counts);
+        let committed = match &settings.group {
+            Some(group) if settings.offset_reset == OffsetReset::Latest => {
+                committed_topics(&cluster, &blocking, group, &all).await?
+            }
+            _ => BTreeSet::new(),
+        };
+        drop(cluster);
         let mut client = base_config(&config);
         let group = settings
             .group
@@ -233,14 +242,13 @@ impl ConsumerBuilder {
             .map_err(to_setting_error)?;
         let creation_stamp = CreationStamp::random();
         let connection = Arc::new(GroupConnection::new(handle, None, creation_stamp, None));
-        let all = Partitions::all_of(&counts);
         let mut worker = Worker::new(
             settings,
             creation_stamp,
             blocking,
             connection,
             wake,
-            counts,
+            first_metadata(counts, &committed),
             connect,
         );
         worker.transactional = transactional;
@@ -335,6 +343,35 @@ impl ConsumerBuilder {
             close_timeout: CLOSE_TIMEOUT,
             schema_registry: None,
             has_embedded_broker: false,
+        }
+    }
+}
+
+/// Returns the topics of those partitions in which the group has a commit.
+async fn committed_topics(
+    cluster: &Arc<KafkaCluster>,
+    blocking: &BlockingPool,
+    group: &GroupId,
+    partitions: &Partitions,
+) -> Result<BTreeSet<TopicName>, Error> {
+    let deadline = Deadline::after(DESCRIBE_TIMEOUT);
+    loop {
+        let cluster = Arc::clone(cluster);
+        let group = group.clone();
+        let partitions = partitions.clone();
+        let reading = blocking.run(move || cluster.commits(&group, &partitions, deadline));
+        match reading.await? {
+            Ok(mut commits) => {
+                commits.retain(|_, (offset, _)| offset.is_some());
+                return Ok(commits.iter().map(|(at, _)| at.topic).collect());
+            }
+            // The coordinator may be loading its offsets.
+            Err(Error::KafkaUnavailable(_) | Error::KafkaTimeout | Error::Rebalancing)
+                if deadline.remaining() > RETRY_DELAY =>
+            {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Err(error) => return Err(error),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Runs a consumer in a task, which owns the consumer's state.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +81,24 @@ pub(crate) struct Worker {
     pub(crate) close_result: Option<CloseResult>,
 }
 
+/// Describes the topics of a new consumer, which have these partition counts. In the `committed` ones, the
+/// group has begun to read, so `Latest` applies to none of their partitions.
+pub(crate) fn first_metadata(
+    mut counts: BTreeMap<TopicName, i32>,
+    committed: &BTreeSet<TopicName>,
+) -> SessionMetadata {
+    let known_topics = KnownTopics::with_partition_counts(&counts);
+    counts.extend(committed.iter().map(|topic| (topic.clone(), 0)));
+    SessionMetadata {
+        seek_seq: SeekSeq::NONE,
+        start_overrides: PartitionMap::new(),
+        mode: AssignmentMode::Subscribed,
+        known_topics,
+        initial_partition_counts: counts,
+        pending_handover: None,
+    }
+}
+
 impl Worker {
     /// Creates a worker whose commits contain this `creation_stamp`.
     pub(crate) fn new(
@@ -89,7 +107,7 @@ impl Worker {
         blocking: BlockingPool,
         connection: Arc<GroupConnection>,
         wake: Arc<Notify>,
-        counts: BTreeMap<TopicName, i32>,
+        metadata: SessionMetadata,
         connect: ConnectFn,
     ) -> Self {
         let group = settings.group.as_ref().map(GroupId::as_str);
@@ -100,14 +118,6 @@ impl Worker {
             offset_reset: settings.offset_reset,
             has_group,
             auto_commit_interval: settings.auto_commit_interval.filter(|_| has_group),
-        };
-        let metadata = SessionMetadata {
-            seek_seq: SeekSeq::NONE,
-            start_overrides: PartitionMap::new(),
-            mode: AssignmentMode::Subscribed,
-            known_topics: KnownTopics::with_partition_counts(&counts),
-            initial_partition_counts: counts,
-            pending_handover: None,
         };
         let mut member = GroupMember::new(
             member_settings,

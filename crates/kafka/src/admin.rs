@@ -22,9 +22,7 @@ use sluice_types::{
     TopicName, TopicPartition,
 };
 
-use crate::client::{
-    KafkaCluster, LogBounds, NeededAcl, ask_in_chunks, code_to_error, ffi, offset_list,
-};
+use crate::client::{KafkaCluster, LogBounds, NeededAcl, code_to_error, ffi, offset_list};
 use crate::{Error, Kafka, SeekTarget};
 
 pub use acls::{Acl, AclFilter, AclOperation, AclPattern, AclPermission, AclResource};
@@ -477,27 +475,8 @@ impl Admin<'_> {
         if partitions.is_empty() {
             return Ok(PartitionMap::new());
         }
-        self.run(move |cluster, deadline| {
-            let listed = ask_in_chunks(&partitions, deadline.remaining(), |list, wait| {
-                ffi::group_offsets(cluster.native(), group.as_str(), &list, false, None, wait)
-            });
-            let listed = match listed {
-                Err(Code::GroupIdNotFound) => Vec::new(),
-                listed => listed.map_err(|code| {
-                    let needed = [
-                        NeededAcl::group(AclOperation::Describe, &group),
-                        NeededAcl::topics(AclOperation::Describe, partitions.topics().keys()),
-                    ];
-                    cluster.user().error(code, needed)
-                })?,
-            };
-            let commits = listed.into_iter().map(|listed| {
-                let offset = Offset::new(listed.offset).ok();
-                (listed.at, (offset, listed.metadata))
-            });
-            Ok(commits.collect())
-        })
-        .await
+        self.run(move |cluster, deadline| cluster.commits(&group, &partitions, deadline))
+            .await
     }
 
     /// Returns those of these different topics that Kafka shows, but does not let this identity read.

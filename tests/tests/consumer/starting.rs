@@ -45,6 +45,23 @@ async fn without_a_commit_latest_reads_what_comes() {
 }
 
 #[tokio::test]
+async fn with_a_commit_in_another_partition_latest_reads_what_is_there() {
+    let kafka = TestKafka::shared().await;
+    let topic = topic(kafka, 2).await;
+    let group = unique("group");
+    produce(kafka, &topic, 0, 0..2).await;
+    produce(kafka, &topic, 1, 0..2).await;
+    kafka.commit(&group, &topic, [(0, 2)]).await.unwrap();
+    let builder = group_consumer(kafka, &topic, &group).auto_offset_reset(OffsetReset::Latest);
+    let consumer = builder.build().await.unwrap();
+    assert_eq!(
+        partition_offsets(&read(&consumer, 2).await),
+        [(1, 0), (1, 1)]
+    );
+    consumer.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn without_a_commit_none_is_an_error_that_names_the_partitions() {
     let kafka = TestKafka::shared().await;
     let topic = topic(kafka, 3).await;

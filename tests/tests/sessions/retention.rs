@@ -137,3 +137,25 @@ async fn in_a_manual_assignment_only_partitions_that_had_no_commit_start_at_the_
     assert_eq!(positions["offsets"][topic.name()], json!({"0": 0, "1": 3}));
     second.delete().await;
 }
+
+#[tokio::test]
+async fn latest_skips_nothing_in_a_topic_in_which_the_group_has_a_commit() {
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 2).await;
+    topic.write(1, 2).await;
+    let of_native = unique("group");
+    let committing = topic.kafka().commit(&of_native, topic.name(), [(0, 2)]);
+    committing.await.unwrap();
+    let earlier = topic
+        .subscribe(json!({"auto_offset_reset": "earliest"}))
+        .await;
+    let commit = json!({"offsets": {topic.name(): {"0": 2}}});
+    earlier.commit(commit).await.expect(200);
+    earlier.delete().await;
+
+    for group in [&of_native, earlier.group()] {
+        let session = topic.subscribe(latest_in(group)).await;
+        assert_eq!(session.positions().await, [(0, 2), (1, 0)].into());
+        session.delete().await;
+    }
+}

@@ -11,7 +11,7 @@ use sluice_actors::{
     SessionSnapshot, Sessions,
 };
 use sluice_kafka::admin::Admin;
-use sluice_kafka::member::{RETRY_DELAY, is_session_commit};
+use sluice_kafka::member::RETRY_DELAY;
 use sluice_kafka::{Error, Kafka};
 use sluice_runtime::{Admission, Deadline};
 use sluice_types::{
@@ -31,7 +31,7 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> impl Future<Output = Result<KnownTopics, Error>> + Send;
-    /// Returns the topics of those partitions in which a session has made the group's latest commit.
+    /// Returns the topics of those partitions in which the group has a commit.
     fn committed_topics(
         &self,
         group: &GroupId,
@@ -137,10 +137,7 @@ impl SessionHost for LocalHost {
                 .committed(group.clone(), Some(partitions.clone()))
                 .await
             {
-                Ok(mut commits) => {
-                    commits.retain(|_, (_, metadata)| is_session_commit(metadata));
-                    return Ok(commits.iter().map(|(at, _)| at.topic).collect());
-                }
+                Ok(commits) => return Ok(commits.iter().map(|(at, _)| at.topic).collect()),
                 // The coordinator may be loading its offsets.
                 Err(
                     error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout | Error::Rebalancing),

@@ -5,18 +5,18 @@
 //!
 //! | | new partitions |
 //! |---|---|
+//! | the group has committed in the topic, and no session reads it with `latest` | all without a commit |
 //! | a reader of the group has the topic | those that are new to that reader |
 //! | a reader of the group waits for the topic, by name or by pattern | all |
-//! | the group has committed in the topic | all without a commit |
 //! | the group has no reader, but has committed in another topic that the pattern matches | all |
 //! | otherwise | none |
 //!
 //! A *reader* is a session, or the subscription that the registry has kept of an earlier one. A group
 //! with commits has none if the registry was only in memory, was imported, or has reached its limit.
 //!
-//! Only the commits of sessions count, because a session with `latest` commits where each partition
-//! starts. Other clients may have no commit in an old partition. Commits that Kafka has expired count as
-//! long as the registry remembers them.
+//! A session with `latest` commits where each partition starts, and may not have finished that when the
+//! next one subscribes. Its commits must not make the other partitions new. Commits that Kafka has
+//! expired count as long as the registry remembers them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,8 +71,15 @@ pub(super) async fn describe<H: SessionHost>(
     let mut readers: Vec<Reader> = sessions.iter().map(Reader::of_session).collect();
     readers.extend(former.iter().map(|it| Reader::of_former(it)));
     let mut counts = counts_of_readers(&readers, topics, &known)?;
+    let read_with_latest: BTreeSet<&TopicName> = sessions
+        .iter()
+        .filter(|it| it.spec.auto_offset_reset == OffsetReset::Latest)
+        .flat_map(|it| &it.spec.topics)
+        .collect();
+    let mut others = Vec::from_iter(topics);
+    others.retain(|topic| !read_with_latest.contains(topic));
     // With the other policies, it makes no difference whether a partition is new.
-    if spec.auto_offset_reset == OffsetReset::Latest && counts.len() < topics.len() {
+    if spec.auto_offset_reset == OffsetReset::Latest && !others.is_empty() {
         let partitions = Partitions::all_of(&PartitionCounts::from_iter(known.partition_counts()));
         let mut committed = host
             .committed_topics(&spec.group_id, partitions, identity, deadline)
@@ -81,9 +88,9 @@ pub(super) async fn describe<H: SessionHost>(
             committed.extend(remembered.partitions.topics().keys().cloned());
         }
         let is_all_new = readers.is_empty() && has_read_pattern(spec, &committed)?;
-        for topic in topics {
+        for topic in others {
             if is_all_new || committed.contains(topic) {
-                counts.entry(topic.clone()).or_insert(0);
+                counts.insert(topic.clone(), 0);
             }
         }
     }

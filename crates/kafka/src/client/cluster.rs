@@ -11,7 +11,7 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use sluice_runtime::{Capacity, Deadline, Headroom};
-use sluice_types::{TopicId, TopicName};
+use sluice_types::{GroupId, Offset, PartitionMap, Partitions, TopicId, TopicName};
 use tokio::time::Instant;
 
 use super::circuit_breaker::CircuitBreaker;
@@ -23,7 +23,7 @@ use super::login::AccountLogin;
 use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::topic_ids::topic_ids;
-use super::{ClientUser, ClosedOnDrop, Closer, NeededAcl, ffi, known_brokers};
+use super::{ClientUser, ClosedOnDrop, Closer, NeededAcl, ask_in_chunks, ffi, known_brokers};
 use crate::admin::{BrokerMetadata, PartitionMetadata, TopicSettings};
 use crate::{AclOperation, Config, Error};
 
@@ -290,6 +290,37 @@ impl KafkaCluster {
             return Err(no_response_error());
         }
         topic_ids(self.native(), topics, wait)
+    }
+
+    /// Returns the offset that a group has committed in each of these partitions, if any, and its
+    /// metadata. It does not wait for open transactions.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub fn commits(
+        &self,
+        group: &GroupId,
+        partitions: &Partitions,
+        deadline: Deadline,
+    ) -> Result<PartitionMap<(Option<Offset>, String)>, Error> {
+        let listed = ask_in_chunks(partitions, deadline.remaining(), |list, wait| {
+            ffi::group_offsets(self.native(), group.as_str(), &list, false, None, wait)
+        });
+        let listed = match listed {
+            Err(Code::GroupIdNotFound) => Vec::new(),
+            listed => listed.map_err(|code| {
+                let needed = [
+                    NeededAcl::group(AclOperation::Describe, group),
+                    NeededAcl::topics(AclOperation::Describe, partitions.topics().keys()),
+                ];
+                self.user().error(code, needed)
+            })?,
+        };
+        let commits = listed.into_iter().map(|listed| {
+            let offset = Offset::new(listed.offset).ok();
+            (listed.at, (offset, listed.metadata))
+        });
+        Ok(commits.collect())
     }
 
     /// Returns all topics that Kafka shows to this node, with their numbers of partitions.

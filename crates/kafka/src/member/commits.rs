@@ -273,11 +273,6 @@ impl OffsetOrigin {
 /// The beginning of the text of [`CommitMetadata`], with the version of its format.
 const METADATA_PREFIX: &str = "sluice/1 ";
 
-/// Returns whether a commit with this metadata was made by a session.
-pub fn is_session_commit(metadata: &str) -> bool {
-    CommitMetadata::parse(metadata).is_some()
-}
-
 impl fmt::Display for CommitMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let creation_stamp = self.creation_stamp.get();

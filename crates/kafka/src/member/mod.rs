@@ -46,9 +46,7 @@ mod model_tests;
 mod tests;
 
 pub use assignment::AssignmentSource;
-pub use commits::{
-    CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, is_session_commit,
-};
+pub use commits::{CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult};
 pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
 pub use failures::no_broker_error;

@@ -54,7 +54,7 @@ pub struct ApiProduceRequest {
     pub register_value_schema: Option<NewSchema>,
 }
 
-/// A record to write. It needs a key, a value or `tombstone`.
+/// A record to write. It needs `value` or `tombstone`.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewRecord {
@@ -62,8 +62,8 @@ pub struct NewRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub key: Option<Box<RawValue>>,
-    /// The value, in the format that `value_format` names. `null` or absent is a Kafka null, unless
-    /// `tombstone` is `false`.
+    /// The value, in the format that `value_format` names. `null` is a Kafka null, which needs a key,
+    /// unless `tombstone` is `false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub value: Option<Box<RawValue>>,

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, IsTerminal, Read, stdin};
 use std::time::Duration;
 
 use reqwest::StatusCode;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use sluice_api_types::errors::parse_field;
@@ -119,7 +119,8 @@ struct JsonRecord<'a> {
     key: Option<&'a RawValue>,
     key_encoding: Option<String>,
     key_format: Option<ApiFormat>,
-    #[serde(borrow)]
+    /// `None` only if the member is missing.
+    #[serde(borrow, default, deserialize_with = "even_if_null")]
     value: Option<&'a RawValue>,
     value_encoding: Option<String>,
     value_format: Option<ApiFormat>,
@@ -145,22 +146,30 @@ struct JsonRecord<'a> {
     _value_error: Option<IgnoredAny>,
 }
 
+fn even_if_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<&'de RawValue>, D::Error> {
+    Deserialize::deserialize(json).map(Some)
+}
+
 /// Returns the record for a line of JSON, or what is wrong with the line.
 fn json_record(line: &str, formats: Formats, keeps_partition: bool) -> Result<NewRecord, String> {
     let record: JsonRecord<'_> =
         serde_json::from_str(line).map_err(|error| format!("is not a record: {error}"))?;
     check_format("key", record.key_format, formats.key)?;
     check_format("value", record.value_format, formats.value)?;
+    if record.value.is_none() && record.tombstone.is_none() {
+        return Err("has no value: for a tombstone, it must be null".to_owned());
+    }
     let mut tombstone = None;
-    let value = match (record.value, record.tombstone) {
+    let value = record.value.filter(|value| value.get() != "null");
+    let value = match (value, record.tombstone) {
         (Some(_), Some(true)) => return Err("is a tombstone, but has a value".to_owned()),
         (Some(value), _) => Some(from_json("value", value, formats.value)?),
         (None, Some(false)) if !is_json(formats.value) => {
             Some(from_text("value", "null", formats.value)?)
         }
         (None, flag) => {
-            // Only these records need it, and a node of version 0.1.0 would refuse it in all others.
-            tombstone = flag.filter(|is_tombstone| !is_tombstone || record.key.is_none());
+            // A record with neither key nor value is written only if its line asks for that.
+            tombstone = flag.or(record.key.map(|_| true));
             None
         }
     };
@@ -362,6 +371,7 @@ mod tests {
         assert!(json_record(line, TEXTS, false).unwrap().partition.is_none());
         let refusal = |line| json_record(line, TEXTS, false).unwrap_err();
         assert!(refusal(r#"{"total":1}"#).contains("unknown field `total`"));
+        assert!(refusal(r#"{"key":"a"}"#).starts_with("has no value"));
         let converted = r#"{"value":"AA==","value_format":"binary"}"#;
         assert!(refusal(converted).contains("without --value-format"));
     }

@@ -88,7 +88,7 @@ async fn null_is_a_kafka_null_in_every_format() {
         let query = format!("?key.format={format}&value.format={format}");
         let body = json!({"records": [
             {"key": "AAAA", "value": null},
-            {"key": "AAAA"},
+            {"key": "AAAA", "tombstone": true},
             {"key": null, "value": "AAAA"},
             {"value": "AAAA"},
             {"key": null, "value": null},
@@ -111,6 +111,29 @@ async fn null_is_a_kafka_null_in_every_format() {
             [(false, true), (false, true), (true, false), (true, false)]
         );
     }
+}
+
+#[tokio::test]
+async fn a_missing_value_does_not_delete_the_key() {
+    let (kafka, client, topic) = shared_topic(1).await;
+    let produce = format!("/api/topics/{topic}/produce");
+    for (path, body) in [
+        (produce.as_str(), json!({"records": [{"key": "c-1"}]})),
+        (
+            "/api/transactions",
+            json!({"records": [{"topic": topic, "key": "c-1"}]}),
+        ),
+        ("/produce", json!({"topic": topic, "key": "c-1"})),
+    ] {
+        let refused = client.call(reqwest::Method::POST, path, body).await;
+        let refused = refused.expect_problem(422, "invalid_field");
+        assert!(
+            refused.text.contains("value` is required"),
+            "{}",
+            refused.text
+        );
+    }
+    assert!(read_all(kafka, &topic).await.is_empty());
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ async fn a_key_goes_to_the_partition_where_javas_producers_put_it() {
     let expected = [("a", 5), ("user-123", 0), ("0", 3), ("order-1000", 6)];
     let records: Vec<Value> = expected
         .iter()
-        .map(|(key, _)| json!({"key": key}))
+        .map(|(key, _)| json!({"key": key, "value": 1}))
         .collect();
     let body = json!({"records": records});
     client.produce(&topic, &[], body).await.expect(200);

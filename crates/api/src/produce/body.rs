@@ -278,6 +278,7 @@ impl RecordParser<'_, '_> {
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let mut sent_headers = SentHeaders::default();
+        let mut has_value = false;
         let mut tombstone = None;
         let mut delay = None;
         let has_topics = self.body_parser.shape.has_topics;
@@ -286,7 +287,10 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
             match &*name {
                 "topic" if has_topics => topic = Some(map.next_value()?),
                 "key" => self.record.key = self.body_parser.body_slice(map.next_value()?),
-                "value" => self.record.value = self.body_parser.body_slice(map.next_value()?),
+                "value" => {
+                    has_value = true;
+                    self.record.value = self.body_parser.body_slice(map.next_value()?);
+                }
                 "partition" => {
                     let most = i64::from(i32::MAX);
                     let number = self.parse_integer(".partition", map.next_value()?, 0, most);
@@ -323,6 +327,10 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     self.add_error(&format!(".{name}"), message);
                 }
             }
+        }
+        // JavaScript leaves out a value that is `undefined`, which must not delete the key.
+        if self.record.key.is_some() && !has_value && tombstone.is_none() {
+            self.add_error(".value", "is required: for a tombstone, send null");
         }
         if let Err(message) = apply_tombstone(&mut self.record, tombstone) {
             self.add_error(".tombstone", message);

@@ -10,7 +10,7 @@
 //! sessions/, queues/, admin/     the types of these APIs
 //! produce.rs, transactions.rs, topics.rs, streams.rs, pages.rs, schemas.rs, access.rs, health.rs   likewise
 //! problem/                       error responses, and their codes
-//! fields.rs, by_partition.rs, filter.rs   the types of fields that several APIs use
+//! fields.rs, by_partition.rs, filter.rs, time.rs   the types of fields that several APIs use
 //! schema.rs                      gives such a type its schema
 //! errors.rs                      what is wrong with the fields of a request
 //! ```
@@ -33,6 +33,7 @@ pub mod schema;
 pub mod schemas;
 pub mod sessions;
 pub mod streams;
+pub mod time;
 pub mod topics;
 pub mod transactions;
 

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sluice_types::{Offset, Timestamp};
+use sluice_types::Offset;
 
 use crate::prelude::*;
 use crate::schema::parse_choice;
+use crate::time::parse_log_time;
 
 /// The longest cursor of a stream.
 pub const MAX_CURSOR_BYTES: usize = 32_768;
@@ -52,19 +53,7 @@ inline_schema!(StreamStart = json!({"type": "string", "examples": ["earliest"]})
 
 impl StreamStart {
     fn parse(text: &str) -> Result<Self, String> {
-        let millis = text.parse().ok().filter(|millis| *millis >= 0);
-        let time = millis.map(Timestamp::from_millis);
-        let time = time.or_else(|| Timestamp::parse_rfc3339(text));
-        Ok(Self(match text {
-            "latest" => LogTime::Latest,
-            "earliest" => LogTime::Earliest,
-            _ => LogTime::At(time.ok_or_else(|| {
-                format!(
-                    "must be latest, earliest, an RFC 3339 time such as 2026-01-31T12:00:00Z, or \
-                     milliseconds since 1970, not {text:?}"
-                )
-            })?),
-        }))
+        parse_log_time(text).map(Self)
     }
 }
 

@@ -3,29 +3,18 @@
 use std::time::Duration;
 
 use sluice_api_types::fields::{LogTime, OffsetInQuery};
+use sluice_api_types::time::{self, TIME_FORMS};
 use sluice_types::{Clock, Offset, SystemClock, Timestamp};
 
-const TIME_FORMS: &str = "a time ago such as 1h, an RFC 3339 time such as 2026-01-31T12:00:00Z, or milliseconds since 1970";
-
+/// Parses a time as the API does, or a duration before now.
 pub(super) fn parse_log_time(text: &str) -> Result<LogTime, String> {
-    match text {
-        "earliest" => Ok(LogTime::Earliest),
-        "latest" => Ok(LogTime::Latest),
-        _ => parse_time(text)
-            .map(|millis| LogTime::At(Timestamp::from_millis(millis)))
-            .ok_or_else(|| format!("must be earliest, latest, {TIME_FORMS}")),
-    }
-}
-
-fn parse_time(text: &str) -> Option<i64> {
-    if let Ok(millis @ 0..) = text.parse() {
-        return Some(millis);
-    }
-    if let Some(time) = Timestamp::parse_rfc3339(text) {
-        return Some(time.as_millis()).filter(|millis| *millis >= 0);
-    }
-    let ago = humantime::parse_duration(text).ok()?;
-    Some((now_millis() - millis(ago)).max(0))
+    time::parse_log_time(text).or_else(|_| {
+        let ago = humantime::parse_duration(text).map_err(|_| {
+            format!("must be earliest, latest, a time ago such as 1h, {TIME_FORMS}")
+        })?;
+        let time = (now_millis() - millis(ago)).max(0);
+        Ok(LogTime::At(Timestamp::from_millis(time)))
+    })
 }
 
 /// Also accepts an offset as the console prints it, such as `1,100`.
@@ -71,8 +60,15 @@ mod tests {
         let in_utc = parse_log_time("1970-01-01T00:00:02Z");
         assert_eq!(in_utc, Ok(LogTime::At(Timestamp::from_millis(2_000))));
         let before = now_millis();
-        let an_hour_ago = parse_time("1h").unwrap();
-        assert!((before..=now_millis()).contains(&(an_hour_ago + 3_600_000)));
+        let Ok(LogTime::At(an_hour_ago)) = parse_log_time("1h") else {
+            panic!("a duration must be a time");
+        };
+        assert!((before..=now_millis()).contains(&(an_hour_ago.as_millis() + 3_600_000)));
+        assert!(
+            parse_log_time("1798761600")
+                .unwrap_err()
+                .contains("not seconds")
+        );
         assert!(parse_log_time("noon").unwrap_err().contains("such as 1h"));
     }
 }

@@ -76,6 +76,8 @@ REFUSED_FIELDS = {
     "after": "a cursor cannot be invented",
     "start": "it must name offsets that exist, for topics that are new to the queue",
     "start.timestamp": "a time cannot be described by a pattern",
+    "timestamp": "a number that seems to have another unit is refused",
+    "dead_before": "a number that seems to have another unit is refused",
     "start.group": "it must be a consumer group",
     "id": "an earlier replay may have it",
     "to": "a time cannot be described by a pattern, and it excludes offset",

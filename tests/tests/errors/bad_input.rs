@@ -401,3 +401,36 @@ async fn invalid_http_is_refused_and_affects_no_other_client() {
         .await
         .expect(200);
 }
+
+#[tokio::test]
+async fn a_time_in_another_unit_is_refused_by_every_route() {
+    let client = client().await;
+    for time in [1_798_761_600_i64, 1_798_761_600_000_000] {
+        let records = json!({"records": [{"value": "AA==", "timestamp": time}]});
+        let of_topic = json!({"records": [{"topic": "t", "value": 1, "timestamp": time}]});
+        let seek = json!({"topic": "t", "timestamp": time});
+        for (method, path, body) in [
+            (Method::POST, "/api/topics/t/produce", records.clone()),
+            (Method::POST, "/topics/t", records),
+            (Method::POST, "/api/transactions", of_topic),
+            (Method::POST, "/api/consumers/c/seek", seek),
+            (
+                Method::GET,
+                &format!("/api/topics/t/records?from={time}"),
+                Value::Null,
+            ),
+            (
+                Method::GET,
+                &format!("/api/topics/t/stream?from={time}"),
+                Value::Null,
+            ),
+        ] {
+            let refused = client.call(method, path, body).await.expect(422);
+            assert!(
+                refused.text.contains("not seconds"),
+                "{path}: {}",
+                refused.text
+            );
+        }
+    }
+}

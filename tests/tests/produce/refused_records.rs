@@ -173,7 +173,6 @@ async fn refused_records_change_neither_the_order_nor_the_results_of_the_others(
     // The records need several batches, even without a small limit.
     const COUNT: usize = 1_900;
     const REFUSED: [usize; 5] = [0, 7, 8, 1_200, COUNT - 1];
-    let microseconds = SystemClock.now().as_millis() * 1_000;
     let mut rng = SeededRng::from_env();
     let incompressible =
         String::from_iter((0..60_000).map(|_| char::from(b'a' + rng.below(26) as u8)));
@@ -185,7 +184,7 @@ async fn refused_records_change_neither_the_order_nor_the_results_of_the_others(
         ),
         (
             MAX_ONE_HOUR_AHEAD[0],
-            json!({"value": 1, "timestamp": microseconds}),
+            json!({"value": 1, "timestamp": in_two_hours()}),
             "invalid_record",
         ),
         (

@@ -1,9 +1,10 @@
 //! Defines how operators reset the offsets of a consumer group.
 
-use sluice_types::{Offset, Timestamp, TopicPartition};
+use sluice_types::{Offset, TopicPartition};
 
 use crate::by_partition::ByPartition;
 use crate::prelude::*;
+use crate::time::parse_log_time;
 
 /// `reset`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, or is
 /// before its `min_from`, and was left there.
@@ -73,7 +74,7 @@ pub struct ResetOffsetsQuery {
     pub create: Option<Flag>,
 }
 
-/// The earliest time in milliseconds, in 1973. A smaller number is probably an offset, or seconds.
+/// The earliest time in milliseconds, in 1973. A smaller number is probably an offset.
 const MIN_TIME_MS: i64 = 100_000_000_000;
 
 #[derive(Clone, Copy, Serialize, Deserr)]
@@ -84,19 +85,12 @@ inline_schema!(Destination = json!({"type": "string", "examples": ["earliest"]})
 
 impl Destination {
     fn parse(text: &str) -> Result<Self, String> {
-        let millis = text.parse().ok().filter(|it| *it >= MIN_TIME_MS);
-        let time = millis.map(Timestamp::from_millis);
-        let time = time.or_else(|| Timestamp::parse_rfc3339(text));
-        Ok(Self(match (text, time) {
-            ("earliest", _) => LogTime::Earliest,
-            ("latest", _) => LogTime::Latest,
-            (_, Some(time)) => LogTime::At(time),
-            _ => {
-                return Err(format!(
-                    "must be earliest, latest, an RFC 3339 time such as 2026-01-31T12:00:00Z, or milliseconds since 1970, not {text:?}: for an offset, use offset"
-                ));
-            }
-        }))
+        let advice = "for an offset, use offset";
+        let time = parse_log_time(text).map_err(|message| format!("{message}: {advice}"))?;
+        if text.parse().is_ok_and(|number: i64| number < MIN_TIME_MS) {
+            return Err(format!("must be a time after 1973, not {text:?}: {advice}"));
+        }
+        Ok(Self(time))
     }
 }
 

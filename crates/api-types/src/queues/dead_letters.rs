@@ -3,6 +3,7 @@
 use super::selector::with_selector;
 use super::{After, RecordPosition, Searched};
 use crate::prelude::*;
+use crate::time::Millis;
 
 with_selector! {
     pub struct DeadLetterQuery<PartitionInQuery, OffsetInQuery> {
@@ -87,7 +88,7 @@ with_selector! {
     pub struct DeadLetterSelection<ApiPartition, ApiOffset> {
         /// Leaves out those that became dead letters at this time or later, in milliseconds since
         /// 1970-01-01 UTC, such as after a preview.
-        pub dead_before: Option<Integer<0, { i64::MAX }>>,
+        pub dead_before: Option<Millis>,
         /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
         #[schema(default = false)]
         pub all: bool,

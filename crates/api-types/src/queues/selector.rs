@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::integer;
 use crate::prelude::*;
+use crate::time::integer;
 
 const MAX_KEY_LENGTH: usize = 4_096;
 /// The most characters of the reason for a failure.

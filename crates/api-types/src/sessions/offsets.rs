@@ -3,6 +3,7 @@
 use super::CursorText;
 use crate::by_partition::ByPartition;
 use crate::prelude::*;
+use crate::time::Millis;
 
 /// The offsets to commit, with `offsets` or `cursor`. Without either, everything that has been
 /// delivered to the client is committed.
@@ -56,7 +57,7 @@ pub struct SeekRequest {
     pub offset: Option<ApiSeekTarget>,
     /// Instead of `offset`: the first record at or after this time, in milliseconds since
     /// 1970-01-01 UTC, or the end of the partition if there is none.
-    pub timestamp: Option<Integer<0, { i64::MAX }>>,
+    pub timestamp: Option<Millis>,
     /// Instead of all other fields: the target of each partition, for at most 1,000 topics and 10,000
     /// partitions.
     #[schema(value_type = Option<BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiSeekTarget>>>)]

@@ -16,6 +16,7 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess};
 use serde_json::Map;
 use serde_json::value::RawValue;
 use sluice_api_types::queues::Delay;
+use sluice_api_types::time::parse_record_time;
 use sluice_cluster::ClusterClock;
 use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
@@ -247,6 +248,13 @@ impl RecordParser<'_, '_> {
         number.map_err(|message| self.add_error(path, message)).ok()
     }
 
+    fn parse_timestamp(&mut self, text: &RawValue) -> Option<Timestamp> {
+        let value = parse_scalar(text).unwrap_or_else(|_| text.get().into());
+        let time = parse_record_time(&value);
+        time.map_err(|message| self.add_error(".timestamp", message))
+            .ok()
+    }
+
     fn parse_encoding(&mut self, path: &str, text: Option<&RawValue>) -> bool {
         let parsed = text.map(|text| Base64::parse(&parse_scalar(text).unwrap_or_default()));
         parsed.is_some_and(|it| it.map_err(|message| self.add_error(path, message)).is_ok())
@@ -298,9 +306,8 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     self.record.partition = number.and_then(|number| Partition::new(number).ok());
                 }
                 "timestamp" => {
-                    // For Kafka's clients, 0 means the current time.
-                    let number = self.parse_integer(".timestamp", map.next_value()?, 1, i64::MAX);
-                    self.record.timestamp = number.map(Timestamp::from_millis);
+                    let text: Option<&RawValue> = map.next_value()?;
+                    self.record.timestamp = text.and_then(|text| self.parse_timestamp(text));
                 }
                 "delay_ms" => {
                     let most = *Delay::RANGE.end();

@@ -135,9 +135,7 @@ impl Input for Selected {
         let body = fields.parse()?;
         let mut selector = take_selector!(body);
         check_scope(&selector, body.all)?;
-        selector.dead_before = body
-            .dead_before
-            .map(|time| Timestamp::from_millis(time.get()));
+        selector.dead_before = body.dead_before.map(|time| time.0);
         let bulk = BulkRequest {
             selector,
             after: cursor(body.after),

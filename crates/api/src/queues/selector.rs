@@ -3,9 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sluice_access::schema_rights;
-use sluice_api_types::queues::{
-    After, BinaryKey, Bound, Key, RecordPosition, RecordTime, integer, parse_time,
-};
+use sluice_api_types::queues::{After, BinaryKey, Bound, Key, RecordPosition, RecordTime};
+use sluice_api_types::time::{integer, parse_time};
 use sluice_monitor::Deed;
 use sluice_queues::{
     CallerSchemas, JobPosition, PageRequest, Position, PreviewBound, SearchCursor, SelectedKey,

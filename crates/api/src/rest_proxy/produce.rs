@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use sluice_api_types::time::parse_record_time;
 use sluice_calls::problem::record_problem;
 use sluice_formats::{SchemaId, needs_schema};
 use sluice_http::input::body::parse_body;
@@ -176,10 +177,8 @@ fn parse(
         let in_record = sent.partition.map(|it| it.0.0);
         let headers = decode_headers(sent.headers)?;
         header_count += headers.len();
-        // For Kafka's clients, 0 means the current time.
-        if sent.timestamp.is_some_and(|it| it.0 < 1) {
-            return Err(invalid_field("timestamp", "must be at least 1"));
-        }
+        let timestamp = sent.timestamp.map(|it| parse_record_time(&it.0.into()));
+        let timestamp = timestamp.transpose();
         records.push(ProducerRecord {
             key: sent.key.map(slice),
             value: sent.value.filter(|it| it.get() != "null").map(slice),
@@ -187,7 +186,7 @@ fn parse(
                 RestServer::Confluent | RestServer::Strimzi => partition.or(in_record),
                 RestServer::Karapace => in_record.or(partition),
             },
-            timestamp: sent.timestamp.map(|it| Timestamp::from_millis(it.0)),
+            timestamp: timestamp.map_err(|message| invalid_field("timestamp", message))?,
             headers,
             ..ProducerRecord::default()
         });

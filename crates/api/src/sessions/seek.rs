@@ -60,9 +60,7 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<SeekInpu
     let mut fields = Fields::from_body(body, errors);
     check_combination(&mut fields);
     let body = fields.parse()?;
-    let by_time = body
-        .timestamp
-        .map(|millis| SeekTarget::Timestamp(Timestamp::from_millis(millis.get())));
+    let by_time = body.timestamp.map(|millis| SeekTarget::Timestamp(millis.0));
     let target = body.offset.as_ref().map(target_of).or(by_time);
     let (seek, single_partition) = match (body.topic.zip(target), body.partition) {
         (Some((topic, target)), None) => (Seek::Topic(topic.0, target), None),

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 
 use serde::Serialize;
 use serde_json::json;
-use sluice_api_types::fields::Integer;
 use sluice_api_types::queues::{
     DeadLetterPage, DeadLetterQuery, DeadLetterReasons, DeadLetterSelection, DiscardResult,
     RedriveResult,
 };
-use sluice_types::QueueName;
+use sluice_api_types::time::Millis;
+use sluice_types::{QueueName, Timestamp};
 
 use super::Queue;
 use super::selector::{
@@ -114,7 +114,7 @@ fn query(selector: &Selector, page: Page) -> DeadLetterQuery {
 
 fn selection(args: &ActionArgs, dead_before: Option<i64>, step: Step) -> DeadLetterSelection {
     selecting!(args.selector, DeadLetterSelection<ApiPartition, ApiOffset> {
-        dead_before: dead_before.map(Integer),
+        dead_before: dead_before.map(Timestamp::from_millis).map(Millis),
         all: args.all,
         dry_run: step.dry_run,
         after: step.after,

@@ -16,6 +16,7 @@ mod sessions;
 mod status;
 mod table;
 pub mod terminal;
+mod text;
 mod time;
 mod topics;
 
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 
 pub use admin_port::{Failure, exit_code};
 pub use table::Table;
+pub use text::decode_text;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -18,6 +18,7 @@ use super::admin_port::{AdminPort, Client, Failure};
 use super::exit_status::{EXIT_REFUSED, EXIT_USAGE};
 use super::table::plain;
 use super::terminal::show_progress;
+use super::text::decode_text;
 
 /// The most bytes of a request's lines, beyond its first one.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -216,6 +217,7 @@ fn text_record(
 /// Stops at the first request in which a record fails, and says how far it has come.
 pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(BATCH_BYTES, stdin());
+    let mut lines_before = 0;
     let mut written = 0;
     let formats = Formats {
         key: args.key_format,
@@ -229,17 +231,22 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
         }
     };
     loop {
-        let batch = async {
-            let records = read_batch(&mut input, to_record, written)?;
-            let count = records.len();
-            write(client, args, records, written).await?;
-            Ok::<_, Failure>(count)
+        let step = async {
+            let Some(batch) = read_batch(&mut input, to_record, lines_before)? else {
+                return Ok(None);
+            };
+            let line_numbers = batch.line_numbers;
+            write(client, args, batch.records, &line_numbers).await?;
+            Ok::<_, Failure>(Some(line_numbers))
         };
-        match batch.await {
-            Ok(0) => break,
-            Ok(count) => written += count,
+        match step.await {
+            Ok(None) => break,
+            Ok(Some(line_numbers)) => {
+                written += line_numbers.len();
+                lines_before = line_numbers.last().copied().unwrap_or(lines_before);
+            }
             Err(mut failure) => {
-                failure.message += &format!(" Lines written before this batch: {written}.");
+                failure.message += &format!(" Lines written before this batch: {lines_before}.");
                 return Err(failure);
             }
         }
@@ -251,35 +258,54 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits for a line, and returns its record with those of the lines that have already arrived. There
-/// are none at the end of the input. `before` is the number of earlier lines.
+/// The records of one request.
+#[derive(Debug, Default)]
+struct Batch {
+    records: Vec<NewRecord>,
+    /// The line of each record, counted from 1.
+    line_numbers: Vec<usize>,
+}
+
+/// Waits for a record, and returns it with those whose lines have already arrived; `None` at the end of
+/// the input. It reads no further than the line of its last record, unless the input ends. `before` is the
+/// number of earlier lines.
 fn read_batch(
     input: &mut BufReader<impl Read>,
     to_record: impl Fn(&str) -> Result<NewRecord, String>,
     before: usize,
-) -> Result<Vec<NewRecord>, Failure> {
-    let mut records = Vec::new();
-    while records.is_empty() || (records.len() < BATCH_RECORDS && input.buffer().contains(&b'\n')) {
-        let number = before + records.len() + 1;
+) -> Result<Option<Batch>, Failure> {
+    let mut batch = Batch::default();
+    for number in before + 1.. {
         let invalid = |why: String| Failure::new(EXIT_USAGE, format!("Line {number} {why}."));
-        let Some(line) = input.by_ref().lines().next() else {
+        let unreadable = |error| invalid(format!("cannot be read: {error}"));
+        let Some(bytes) = input.by_ref().split(b'\n').next() else {
             break;
         };
-        let line = line.map_err(|error| invalid(format!("cannot be read: {error}")))?;
-        records.push(to_record(&line).map_err(invalid)?);
+        let bytes = bytes.map_err(unreadable)?;
+        let line = decode_text(&bytes).map_err(unreadable)?;
+        match to_record(line.strip_suffix('\r').unwrap_or(&line)) {
+            Ok(record) => {
+                batch.records.push(record);
+                batch.line_numbers.push(number);
+            }
+            // Only as plain text is a blank line a value.
+            Err(_) if line.trim_ascii().is_empty() => continue,
+            Err(why) => return Err(invalid(why)),
+        }
+        let has_next = input.buffer().trim_ascii_start().contains(&b'\n');
+        if batch.records.len() == BATCH_RECORDS || !has_next {
+            break;
+        }
     }
-    Ok(records)
+    Ok(Some(batch).filter(|batch| !batch.records.is_empty()))
 }
 
 async fn write(
     client: &Client,
     args: &Args,
     records: Vec<NewRecord>,
-    before: usize,
+    line_numbers: &[usize],
 ) -> Result<(), Failure> {
-    if records.is_empty() {
-        return Ok(());
-    }
     let query = ProduceQuery {
         key_format: Some(ProduceFormat(args.key_format)),
         value_format: ProduceFormat(args.value_format),
@@ -314,7 +340,7 @@ async fn write(
     if client.prints_json {
         client.print(&response, "");
     }
-    let results = response.offsets.iter().zip(before + 1..);
+    let results = response.offsets.iter().zip(line_numbers);
     let errors =
         results.filter_map(|(result, line)| Some((result.error.as_ref()?, line.to_string())));
     let (errors, lines): (Vec<_>, Vec<String>) = errors.unzip();
@@ -323,7 +349,7 @@ async fn write(
     };
     let message = format!(
         "Of the lines up to {}, these have failed: {}. The first error is {}: {}",
-        before + body.records.len(),
+        line_numbers.last().unwrap_or(&0),
         lines.join(", "),
         first.code,
         first.detail,
@@ -356,11 +382,27 @@ mod tests {
                 before,
             )
         };
+        let mut records = |before| json!(next(before).unwrap().unwrap().records);
         let expected = json!([{"key": "a", "value": "1"}, {"key": "b", "value": "2=3"}]);
-        assert_eq!(json!(next(0).unwrap()), expected);
-        assert_eq!(json!(next(2).unwrap()), json!([{"key": "c", "value": "4"}]));
+        assert_eq!(records(0), expected);
+        assert_eq!(records(2), json!([{"key": "c", "value": "4"}]));
         assert_eq!(next(3).unwrap_err().message, "Line 4 has no key separator.");
-        assert!(next(4).unwrap().is_empty());
+        assert!(next(4).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_byte_order_mark_and_blank_lines_are_no_records() {
+        let file = "\u{feff}{\"value\":\"a\"}\r\n\r\n{\"value\":\"b\"}\r\n\r\n";
+        let mut input = BufReader::new(file.as_bytes());
+        let mut next =
+            |before| read_batch(&mut input, |line| json_record(line, TEXTS, false), before);
+        let batch = next(0).unwrap().unwrap();
+        assert_eq!(
+            json!(batch.records),
+            json!([{"value": "a"}, {"value": "b"}])
+        );
+        assert_eq!(batch.line_numbers, [1, 3]);
+        assert!(next(3).unwrap().is_none());
     }
 
     #[test]

@@ -178,7 +178,7 @@ async fn the_json_of_follow_is_produced_as_the_same_records() {
         let output = shell.spawn(&line).await.wait_with_output().await.unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
-    produce(&original, &input).await;
+    produce(&original, &format!("\u{feff}{input}\r\n")).await;
     let for_people = format!("follow {original} --until latest");
     shell
         .expect(&for_people, 0, r#"(tombstone) 0/2 "" null"#)

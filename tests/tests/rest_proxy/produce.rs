@@ -445,6 +445,7 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
     };
     // A client that expects 100 sends nothing after another status.
     exchange(&[], "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK").await;
+    exchange(&["\u{feff}"], "").await;
     // Together, the records are larger than a body can be.
     let record = json!({"value": {"type": "STRING", "data": "}".repeat(400_000)}}).to_string();
     for offset in 0..4 {
@@ -456,7 +457,7 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
         "\"error_code\":400",
     )
     .await;
-    exchange(&["\u{feff}", "{}"], "\"offset\":4").await;
+    exchange(&["{}"], "\"offset\":4").await;
     exchange(&[&"{".repeat((1 << 20) + 1)], "\"error_code\":413").await;
     assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 5);
 }

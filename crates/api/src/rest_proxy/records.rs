@@ -36,8 +36,6 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
 const MAX_RECORD_TIME: Duration = Duration::from_secs(30);
 /// How long a record waits for the number of its schema's version, which only its line needs.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// A stream can have one before each record, if it consists of several files.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -184,7 +182,7 @@ async fn write_stream(
                 "A record has more than {max_bytes} bytes, which ends the stream: raise limits.body_bytes."
             );
             return Err(Problem::new(Code::BodyTooLarge, detail));
-        } else if splitter.depth == 0 && !BYTE_ORDER_MARK.starts_with(&splitter.buffer) {
+        } else if splitter.depth == 0 && rest > 0 {
             break;
         } else if is_new_record {
             // Frees the memory of the earlier records.
@@ -220,10 +218,6 @@ impl Splitter {
             match byte {
                 _ if self.depth == 0 && byte.is_ascii_whitespace() => {
                     self.buffer.advance(1);
-                    continue;
-                }
-                _ if self.depth == 0 && self.buffer.starts_with(BYTE_ORDER_MARK) => {
-                    self.buffer.advance(BYTE_ORDER_MARK.len());
                     continue;
                 }
                 _ if self.depth == 0 && (byte != b'{' || objects.len() == max) => break,

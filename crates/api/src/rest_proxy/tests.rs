@@ -30,7 +30,7 @@ fn the_reference_lists_every_route() {
 #[test]
 fn objects_are_found_wherever_the_parts_of_a_body_end() {
     let objects = [r#"{"a":"}\"\\"}"#, r#"{"b":{"c":[{}]}}"#, "{}"];
-    let body = format!("\u{feff} {}\r\n{}{} ", objects[0], objects[1], objects[2]);
+    let body = format!(" {}\r\n{}{} ", objects[0], objects[1], objects[2]);
     for size in 1..=body.len() {
         let mut splitter = Splitter::default();
         let mut found = Vec::new();

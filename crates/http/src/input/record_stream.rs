@@ -4,6 +4,7 @@
 use actix_web::dev::Payload;
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, StreamExt};
 use sluice_access::audit::{AuditedAction, AuditedRequest, Counts, Operation};
@@ -22,6 +23,7 @@ use sluice_calls::problem::{Code, Problem, shutting_down};
 pub struct RecordStream {
     pub request: RequestContext,
     payload: Payload,
+    decoder: Decoder,
     /// A future that ends when the caller's credential does, or when the node stops.
     end: LocalBoxFuture<'static, Problem>,
     operation: Operation,
@@ -52,6 +54,7 @@ impl RecordStream {
         };
         Ok(Self {
             payload: ask_for_body(request.take_payload()).await,
+            decoder: UTF_8.new_decoder_with_bom_removal(),
             end: end.boxed_local(),
             operation: Operation {
                 action: AuditedAction::Produce,
@@ -67,7 +70,7 @@ impl RecordStream {
         budget.of(self.request.caller().sharing_principal()).begin()
     }
 
-    /// Returns the next bytes of the body, and counts them in `buffered`; `None` at its end. A
+    /// Returns the next text of the body, and counts it in `buffered`; `None` at its end. A
     /// caller that is over its rate is slowed down. The time limits of the request begin again.
     ///
     /// # Errors
@@ -81,6 +84,7 @@ impl RecordStream {
     ) -> Result<Option<Bytes>, Problem> {
         let request = &self.request;
         let payload = &mut self.payload;
+        let decoder = &mut self.decoder;
         let reading = async {
             let Some(part) = payload.next().await else {
                 return Ok(None);
@@ -102,7 +106,7 @@ impl RecordStream {
             buffered
                 .try_grow(part.len() as u64)
                 .map_err(|_| Limit::ProduceBufferBytes)?;
-            Ok(Some(part))
+            decode(decoder, &part).map(Some)
         };
         let part = tokio::select! {
             biased;
@@ -137,5 +141,18 @@ impl RecordStream {
             bytes: Some(bytes as u64),
         };
         audit.record(request, counts);
+    }
+}
+
+/// Decodes the next part of a body. The decoder keeps a character that the part cuts.
+fn decode(decoder: &mut Decoder, part: &[u8]) -> Result<Bytes, Problem> {
+    let max_length = decoder.max_utf8_buffer_length_without_replacement(part.len());
+    let mut text = String::with_capacity(max_length.unwrap_or_default());
+    match decoder.decode_to_string_without_replacement(part, &mut text, false) {
+        (DecoderResult::InputEmpty, _) => Ok(text.into()),
+        _ => Err(Problem::new(
+            Code::MalformedJson,
+            "The body is not valid UTF-8.",
+        )),
     }
 }

@@ -86,7 +86,6 @@ pub(super) fn write(
 /// The first error in the file.
 pub(super) fn read(text: &str) -> Result<RegistryFile, FileError> {
     let mut lines = text
-        .trim_start_matches('\u{feff}')
         .lines()
         .zip(1..)
         .filter(|(line, _)| !line.trim().is_empty());

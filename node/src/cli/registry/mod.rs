@@ -6,7 +6,7 @@ mod file;
 mod format;
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use sluice_config::Config;
@@ -161,11 +161,13 @@ fn import_error_text(error: &ConsensusError) -> String {
 }
 
 fn read_file(path: &Path) -> Result<RegistryFile, String> {
-    let text = if path.as_os_str() == "-" {
-        io::read_to_string(io::stdin())
+    let mut bytes = Vec::new();
+    let read = if path.as_os_str() == "-" {
+        io::stdin().read_to_end(&mut bytes)
     } else {
-        std::fs::read_to_string(path)
+        File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
     };
+    let text = read.and_then(|_| sluice_cli::decode_text(&bytes));
     let text = text.map_err(|error| error.to_string())?;
     file::read(&text).map_err(|file_error| file_error.to_string())
 }

@@ -157,7 +157,8 @@ fn version_1_is_written_and_read_unchanged() {
 #[test]
 fn a_file_that_was_saved_on_windows_is_read_like_a_clean_one() {
     let saved = format!("\u{feff}{}", GOLDEN.replace('\n', "\r\n"));
-    assert_eq!(read(&saved).unwrap(), read(GOLDEN).unwrap());
+    let text = sluice_cli::decode_text(saved.as_bytes()).unwrap();
+    assert_eq!(read(&text).unwrap(), read(GOLDEN).unwrap());
 }
 
 #[test]

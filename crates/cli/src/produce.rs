@@ -11,7 +11,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{ApiFormat, ProduceFormat, SchemaName, Text};
 use sluice_api_types::produce::{ApiProduceRequest, NewRecord, ProduceQuery, ProduceResponse};
+use sluice_api_types::topics::TopicDescription;
 use sluice_types::{Format, SchemaRef, TopicName};
+use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
 use super::admin_port::{AdminPort, Client, Failure};
@@ -19,6 +21,7 @@ use super::exit_status::{EXIT_REFUSED, EXIT_USAGE};
 use super::table::plain;
 use super::terminal::show_progress;
 use super::text::decode_text;
+use super::time::{millis, now_millis};
 
 /// The most bytes of a request's lines, beyond its first one.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -30,7 +33,7 @@ const MAX_RETRIES: usize = 60;
 #[command(after_help = "\
 With --json, each line is a record as `sluice follow --json` prints it, such as \
 {\"key\":\"a\",\"value\":\"text\"}. It keeps its key, value, headers and timestamp. A key or value that is \
-not a string is stored as its JSON, and null is a Kafka null.
+not a string is stored as its JSON, and null is a Kafka null. A record that is older than the topic's retention is refused.
 
 With a format that has schemas, keys or values are JSON:
 
@@ -43,6 +46,9 @@ pub struct Args {
     /// Writes each record to the partition that its line names [default: its key decides]
     #[arg(long, requires = "json")]
     keep_partitions: bool,
+    /// Writes each record with the current time [default: the timestamp in its line]
+    #[arg(long, requires = "json")]
+    current_time: bool,
     /// string, json, binary, avro, protobuf or json_schema
     #[arg(long, value_name = "FORMAT", default_value = "string", value_parser = parse_format)]
     key_format: Format,
@@ -219,6 +225,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(BATCH_BYTES, stdin());
     let mut lines_before = 0;
     let mut written = 0;
+    let retention = OnceCell::new();
     let formats = Formats {
         key: args.key_format,
         value: args.value_format,
@@ -232,9 +239,15 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
     };
     loop {
         let step = async {
-            let Some(batch) = read_batch(&mut input, to_record, lines_before)? else {
+            let Some(mut batch) = read_batch(&mut input, to_record, lines_before)? else {
                 return Ok(None);
             };
+            if args.current_time {
+                batch.records.iter_mut().for_each(|it| it.timestamp = None);
+            } else if batch.records.iter().any(|it| it.timestamp.is_some()) {
+                let reading = retention.get_or_try_init(|| read_retention(client, &args.topic));
+                check_ages(&batch, *reading.await?)?;
+            }
             let line_numbers = batch.line_numbers;
             write(client, args, batch.records, &line_numbers).await?;
             Ok::<_, Failure>(Some(line_numbers))
@@ -298,6 +311,33 @@ fn read_batch(
         }
     }
     Ok(Some(batch).filter(|batch| !batch.records.is_empty()))
+}
+
+/// Returns how long Kafka keeps a record of the topic, counted from the timestamp that it is written with.
+/// That is unlimited if the settings are hidden.
+async fn read_retention(client: &Client, topic: &TopicName) -> Result<Duration, Failure> {
+    let request = client.get(&["api", "topics", topic.as_str()]);
+    let topic: TopicDescription = client.fetch(request).await?;
+    let setting = |name: &str| topic.configs.get(name).map_or("", String::as_str);
+    let applies = setting("cleanup.policy").contains("delete")
+        && setting("message.timestamp.type") != "LogAppendTime";
+    let millis = setting("retention.ms").parse().ok().filter(|_| applies);
+    Ok(millis.map_or(Duration::MAX, Duration::from_millis))
+}
+
+/// Refuses records that Kafka would confirm, and delete at its next check of the retention.
+fn check_ages(batch: &Batch, retention: Duration) -> Result<(), Failure> {
+    let oldest_kept = now_millis() - millis(retention);
+    let is_too_old = |record: &NewRecord| record.timestamp.is_some_and(|it| it < oldest_kept);
+    let Some(index) = batch.records.iter().position(is_too_old) else {
+        return Ok(());
+    };
+    let message = format!(
+        "Line {} is older than the topic's retention of {}, so Kafka would delete it: add --current-time, or raise retention.ms.",
+        batch.line_numbers[index],
+        humantime::format_duration(retention),
+    );
+    Err(Failure::new(EXIT_REFUSED, message))
 }
 
 async fn write(

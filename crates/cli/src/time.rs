@@ -37,7 +37,7 @@ pub(super) fn now_millis() -> i64 {
     SystemClock.now().as_millis()
 }
 
-fn millis(duration: Duration) -> i64 {
+pub(super) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::node_binary::node_binary;
-use sluice_tests::{AccessFile, TestKafka, TestNode, TestQueue, eventually, unique};
+use sluice_tests::{AccessFile, TestKafka, TestNode, TestQueue, TestTopic, eventually, unique};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -200,6 +200,27 @@ async fn the_json_of_follow_is_produced_as_the_same_records() {
             assert_eq!(&copied[field], value, "{copied}");
         }
     }
+}
+
+#[tokio::test]
+async fn records_that_retention_would_delete_are_restored_only_with_the_current_time() {
+    const TIME: i64 = 1_700_000_000_000;
+    let shell = Shell(node().await, None);
+    let topic = TestTopic::create_with(1, &[("retention.ms", "3600000")]).await;
+    let export = format!("{}\n", json!({"value": "old", "timestamp": TIME}));
+    let restore = format!("produce {} --json", topic.name());
+
+    let (status, printed) = shell.pipe(&export, &restore).await;
+    assert_eq!(status, 1, "{printed}");
+    assert!(printed.contains("retention of 1h"), "{printed}");
+    let (status, printed) = shell
+        .pipe(&export, &format!("{restore} --current-time"))
+        .await;
+    assert_eq!(status, 0, "{printed}");
+
+    let stored = topic.kafka().read_all(topic.name()).await.unwrap();
+    assert_eq!(stored.len(), 1);
+    assert!(stored[0].timestamp > Some(TIME), "{stored:?}");
 }
 
 #[tokio::test]

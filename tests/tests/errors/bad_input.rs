@@ -434,3 +434,42 @@ async fn a_time_in_another_unit_is_refused_by_every_route() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_member_that_is_given_twice_is_refused() {
+    let client = client().await;
+    let produce = "/api/topics/t/produce";
+    for (path, body, field) in [
+        (
+            produce,
+            r#"{"records":[{"value":1}],"records":[{"value":2}]}"#,
+            "records",
+        ),
+        (
+            produce,
+            r#"{"records":[{"value":1,"value":2}]}"#,
+            "records[0].value",
+        ),
+        (
+            produce,
+            r#"{"records":[{"value":1,"headers":[{"key":"a","key":"b"}]}]}"#,
+            "records[0].headers[0].key",
+        ),
+        (
+            "/produce",
+            r#"{"topic":"a","topic":"b","value":1}"#,
+            "topic",
+        ),
+        (
+            "/api/consumers/c/commit",
+            r#"{"offsets":{"t":{"0":9,"0":1}}}"#,
+            "offsets.t.0",
+        ),
+        (SUBSCRIBE, r#"{"topics":[{"a":1,"a":1}]}"#, "topics[0].a"),
+    ] {
+        let refused = post(&client, path, body).await;
+        let refused = refused.expect_problem(422, "invalid_field");
+        let expected = json!([{"field": field, "message": "must be given only once"}]);
+        assert_eq!(refused["errors"], expected);
+    }
+}

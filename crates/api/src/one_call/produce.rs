@@ -11,6 +11,7 @@ use sluice_http::input::body::parse_body;
 use sluice_http::input::json::{
     AnyJson, JsonVisitor, SentHeaders, error_reason, parse_scalar, unreadable_body,
 };
+use sluice_http::input::repeated::{REPEATED, SeenMembers};
 use sluice_http::openapi::{field_among, fields_absent};
 use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
@@ -190,6 +191,14 @@ const SCALARS: [&str; 11] = [
     "value_encoding",
     "delay_ms",
 ];
+const OTHER_FIELDS: [&str; 6] = [
+    "value",
+    MESSAGE,
+    "tombstone",
+    "headers",
+    "all_headers",
+    "binary_headers",
+];
 /// The other name of `value`.
 const MESSAGE: &str = "message";
 
@@ -286,7 +295,11 @@ struct ProduceOneParser<'f, 'b> {
 
 impl<'de> JsonVisitor<'de> for &mut ProduceOneParser<'_, 'de> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let mut seen = SeenMembers::default();
         while let Some(name) = map.next_key::<String>()? {
+            if seen.repeats(&name, SCALARS.iter().chain(&OTHER_FIELDS)) {
+                self.errors.add(&name, REPEATED);
+            }
             match &*name {
                 "value" | MESSAGE => {
                     self.value = Some(map.next_value()?);

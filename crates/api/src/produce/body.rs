@@ -22,6 +22,7 @@ use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
     AnyJson, JsonVisitor, NULL, SentHeaders, parse_scalar, unreadable_body,
 };
+use sluice_http::input::repeated::{REPEATED, SeenMembers};
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
 
@@ -136,10 +137,14 @@ impl ProduceBodyParser<'_> {
 
 impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let mut seen = SeenMembers::default();
         while let Some(FieldName(name)) = map.next_key()? {
+            if seen.repeats(&name, ["records"].iter().chain(self.shape.members)) {
+                map.next_value::<IgnoredAny>()?;
+                self.add_error(name, REPEATED);
+                continue;
+            }
             if name == "records" {
-                self.records = None;
-                self.topics.clear();
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
@@ -224,6 +229,22 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
     }
 }
 
+/// The members of a record. Not every request has the first one.
+const RECORD_MEMBERS: [&str; 12] = [
+    "topic",
+    "key",
+    "value",
+    "tombstone",
+    "partition",
+    "timestamp",
+    "delay_ms",
+    "headers",
+    "all_headers",
+    "binary_headers",
+    "key_encoding",
+    "value_encoding",
+];
+
 /// A parser of one record.
 struct RecordParser<'r, 'b> {
     body_parser: &'r mut ProduceBodyParser<'b>,
@@ -291,7 +312,12 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
         let mut delay = None;
         let has_topics = self.body_parser.shape.has_topics;
         let mut topic = None;
+        let members = &RECORD_MEMBERS[usize::from(!has_topics)..];
+        let mut seen = SeenMembers::default();
         while let Some(FieldName(name)) = map.next_key()? {
+            if seen.repeats(&name, members) {
+                self.add_error(&format!(".{name}"), REPEATED);
+            }
             match &*name {
                 "topic" if has_topics => topic = Some(map.next_value()?),
                 "key" => self.record.key = self.body_parser.body_slice(map.next_value()?),
@@ -327,10 +353,8 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                 }
                 _ => {
                     map.next_value::<IgnoredAny>()?;
-                    let topic = if has_topics { "topic, " } else { "" };
-                    let message = format!(
-                        "is not a field of a record, which has {topic}key, value, tombstone, partition, timestamp, delay_ms, headers, all_headers, binary_headers, key_encoding, value_encoding"
-                    );
+                    let known = members.join(", ");
+                    let message = format!("is not a field of a record, which has {known}");
                     self.add_error(&format!(".{name}"), message);
                 }
             }

@@ -130,6 +130,9 @@ impl HeadersVisitor {
             let message = "is not a field of a header; the fields are key, value, value_encoding";
             self.add_error(format!("[{at}].{name}"), message);
         }
+        if let Some(name) = &entry.repeated {
+            self.add_error(format!("[{at}].{name}"), "must be given only once");
+        }
         let encoding = entry.encoding.map_or("null", RawValue::get);
         let is_base64 = encoding == "\"base64\"";
         if !is_base64 && encoding != "null" {
@@ -204,6 +207,7 @@ struct HeaderEntry<'a> {
     value: Option<&'a RawValue>,
     encoding: Option<&'a RawValue>,
     unknown: Vec<String>,
+    repeated: Option<String>,
 }
 
 struct HeaderEntryVisitor;
@@ -218,16 +222,20 @@ impl<'de> Visitor<'de> for HeaderEntryVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<HeaderEntry<'de>, A::Error> {
         let mut entry = HeaderEntry::default();
         while let Some(name) = map.next_key::<String>()? {
-            match name.as_str() {
-                "key" => entry.key = Some(map.next_value()?),
-                "value" => entry.value = Some(map.next_value()?),
-                "value_encoding" => entry.encoding = Some(map.next_value()?),
+            let member = match name.as_str() {
+                "key" => &mut entry.key,
+                "value" => &mut entry.value,
+                "value_encoding" => &mut entry.encoding,
                 _ => {
                     map.next_value::<IgnoredAny>()?;
                     if entry.unknown.len() < MAX_HEADER_ERRORS {
                         entry.unknown.push(name);
                     }
+                    continue;
                 }
+            };
+            if member.replace(map.next_value()?).is_some() {
+                entry.repeated = Some(name);
             }
         }
         Ok(entry)

@@ -29,6 +29,7 @@ use sluice_api_types::filter::{FILTER_NAMES, add_parameter, check_size};
 use sluice_types::Filter;
 use utoipa::ToSchema;
 
+use super::repeated::REPEATED;
 use crate::openapi::Schemas;
 use sluice_calls::problem::{FieldError, Problem};
 
@@ -130,7 +131,7 @@ impl<T: RequestType> Fields<T> {
                 .get(&name)
                 .is_some_and(|earlier| *earlier != value);
             if differs && is_declared() && fields.errors.is_empty() {
-                fields.add_error(&name, "must be given only once");
+                fields.add_error(&name, REPEATED);
             }
             fields.sent.insert(name, value);
         }

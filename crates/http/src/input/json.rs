@@ -12,7 +12,8 @@ use sluice_queues::check_delay_header;
 use sluice_types::RecordHeaders;
 
 use super::FieldErrors;
-use sluice_calls::problem::{Code, Problem};
+use super::repeated::{REPEATED, find_repeated};
+use sluice_calls::problem::{Code, Problem, invalid_field};
 
 /// The beginning of serde_json's message for a number that is too large.
 const OUT_OF_RANGE: &str = "number out of range";
@@ -22,8 +23,11 @@ const OUT_OF_RANGE: &str = "number out of range";
 const MAX_SEARCHED_BYTES: usize = 16 << 10;
 
 /// # Errors
-/// If the body cannot be parsed as JSON.
+/// If the body cannot be parsed as JSON, or an object has a member twice.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {
+    if let Some(path) = find_repeated(body) {
+        return Err(invalid_field(&path, REPEATED));
+    }
     serde_json::from_slice(body).map_err(|error| unreadable_body(body, &error))
 }
 

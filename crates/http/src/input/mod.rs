@@ -10,6 +10,7 @@ mod fields;
 mod filter_tests;
 pub mod json;
 pub mod record_stream;
+pub mod repeated;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_inputs;

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use flate2::Compression;
-use flate2::read::{GzEncoder, ZlibEncoder};
+use flate2::read::{DeflateEncoder, GzEncoder, ZlibEncoder};
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::{ApiClient, ApiResult};
@@ -155,6 +155,7 @@ async fn a_body_that_cannot_be_decoded_or_grows_too_large_writes_nothing() {
             ("", "zstd", too_large.clone(), 413),
             ("", "gzip", cut(gzip(plain)), 400),
             ("", "deflate", cut(deflate(plain)), 400),
+            ("", "deflate", deflate(plain).repeat(2), 400),
             ("", "zstd", cut(zstd(plain)), 400),
             ("", "gzip, gzip", gzip(&gzip(plain)), 415),
             (
@@ -168,6 +169,9 @@ async fn a_body_that_cannot_be_decoded_or_grows_too_large_writes_nothing() {
             let response = route.send(&client, parameters, encoding, body).await;
             response.expect(status);
         }
+        let raw = read_to_end(DeflateEncoder::new(plain, Compression::fast()));
+        let refused = route.send(&client, "", "deflate", raw).await.expect(400);
+        assert!(refused.text.contains("not raw deflate"), "{}", refused.text);
     }
     assert!(read_all(kafka, &topic).await.is_empty());
 }

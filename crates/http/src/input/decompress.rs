@@ -1,6 +1,7 @@
 //! Decompresses the body of a request, within the limits of its size and of the node's memory.
 
-use std::io::{self, Read};
+use std::fmt::Display;
+use std::io::{self, BufRead, Read};
 
 use actix_web::http::header::{CONTENT_ENCODING, HeaderMap};
 use bytes::Bytes;
@@ -54,13 +55,8 @@ impl BodyCodec {
         limit: usize,
         charge: &mut Reservation,
     ) -> Result<Bytes, Problem> {
-        let damaged = |error| {
-            let detail = format!(
-                "The body cannot be decompressed ({error}): correct it, or its Content-Encoding."
-            );
-            Problem::new(Code::MalformedJson, detail)
-        };
-        let mut decoder = self.decoder(body).map_err(damaged)?;
+        let mut rest = body;
+        let mut decoder = self.decoder(&mut rest).map_err(|it| self.damaged(it))?;
         let mut plain = Vec::new();
         loop {
             let step = (&mut decoder).take(STEP_BYTES).read_to_end(&mut plain);
@@ -71,13 +67,28 @@ impl BodyCodec {
             if plain.len() > limit {
                 return Err(body_too_large(limit));
             }
-            if step.map_err(damaged)? == 0 {
-                return Ok(plain.into());
+            if step.map_err(|it| self.damaged(it))? == 0 {
+                break;
             }
         }
+        drop(decoder);
+        // Unlike the other formats, deflate ends with its first stream.
+        if !rest.is_empty() {
+            return Err(self.damaged("more bytes follow its end"));
+        }
+        Ok(plain.into())
     }
 
-    fn decoder(self, body: &[u8]) -> io::Result<Box<dyn Read + '_>> {
+    fn damaged(self, reason: impl Display) -> Problem {
+        let advice = match self {
+            Self::Deflate => "send one stream in the zlib format (RFC 1950), not raw deflate",
+            Self::Gzip | Self::Zstd => "correct it, or its Content-Encoding",
+        };
+        let detail = format!("The body cannot be decompressed ({reason}): {advice}.");
+        Problem::new(Code::MalformedJson, detail)
+    }
+
+    fn decoder<'b>(self, body: impl BufRead + 'b) -> io::Result<Box<dyn Read + 'b>> {
         Ok(match self {
             Self::Gzip => Box::new(MultiGzDecoder::new(body)),
             Self::Deflate => Box::new(ZlibDecoder::new(body)),

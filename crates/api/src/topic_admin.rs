@@ -14,6 +14,8 @@ use sluice_types::QueueSpec;
 
 use crate::prelude::*;
 
+/// The member of a [`Problem`] that names a setting which does not exist.
+pub(crate) const UNKNOWN_SETTING: &str = "unknown_setting";
 /// The most queues that an error names.
 const MAX_NAMED_QUEUES: usize = 10;
 /// How long a request waits for the leaders of new partitions, and the time between two checks.
@@ -202,6 +204,7 @@ impl<'a> TopicAdmin<'a> {
             let previous = previous_value(&configs, name);
             self.check(|bounds| bounds.check_config(name, previous, wanted.as_deref()))?;
         }
+        require_settings(changes.keys(), &configs)?;
         let policy = changes.get("cleanup.policy").and_then(Option::as_deref);
         if policy.is_some_and(|it| it.contains("compact")) {
             let is_user = |queue: &QueueSpec| queue.dead_letter_topic == *self.topic;
@@ -258,6 +261,19 @@ impl<'a> TopicAdmin<'a> {
         let detail = format!("The topic {} is used by {which}. {advice}", self.topic);
         Err(Problem::new(Code::TopicInUse, detail))
     }
+}
+
+/// Refuses a name that Kafka does not list. Kafka itself confirms any setting of a broker, and the reset
+/// of any setting, so a typo would go unnoticed.
+pub(crate) fn require_settings<'a>(
+    mut names: impl Iterator<Item = &'a String>,
+    listed: &Configs,
+) -> Result<(), Problem> {
+    let Some(name) = names.find(|name| !listed.contains_key(*name)) else {
+        return Ok(());
+    };
+    let detail = format!("There is no setting \"{name:.200}\", and nothing has changed.");
+    Err(Problem::new(Code::TopicRefused, detail).with(UNKNOWN_SETTING, format!("{name:.200}")))
 }
 
 fn previous_value<'a>(configs: &'a Configs, name: &str) -> PreviousValue<'a> {

@@ -95,7 +95,8 @@ async fn a_change_that_kafka_refuses_in_part_changes_nothing() {
             json!({"configs": {"retention.ms": WEEK, "no.such": "1"}}),
             "no.such",
         ),
-        (json!({"configs": {"": "1"}}), "empty"),
+        (json!({"reset_configs": ["retention.sm"]}), "retention.sm"),
+        (json!({"configs": {"": "1"}}), "no setting"),
         (json!({"configs": {"retention.ms": long}}), "32767 bytes"),
     ] {
         let refused = platform.call(Method::PATCH, &path, change).await;

@@ -29,6 +29,8 @@ async fn the_settings_and_partitions_of_a_topic_are_changed() {
     v3.expect_error(Method::GET, &missing, Value::Null, 404, "config")
         .await;
 
+    v3.expect_error(Method::DELETE, &missing, Value::Null, 404, "no.such")
+        .await;
     v3.expect_error(Method::PUT, &retention, json!({}), 400, "value")
         .await;
     v3.call(Method::PUT, &retention, json!({"value": WEEK}))
@@ -184,6 +186,10 @@ async fn brokers_are_changed_only_as_the_callers_own_kafka_user() {
         bob.expect_error(Method::PUT, &path, body.clone(), 40301, "uthorization")
             .await;
         root.expect_error(Method::PUT, &path, json!({"value": "soon"}), 40002, "soon")
+            .await;
+
+        let typo = format!("{list}/log.retention.sm");
+        root.expect_error(Method::PUT, &typo, body.clone(), 404, "log.retention.sm")
             .await;
 
         root.call(Method::PUT, &path, body).await.expect(204);

@@ -13,7 +13,7 @@ use super::cluster_admin::{ClusterQuery, ClusterRight, own_admin};
 use super::errors::v3_body;
 use super::input::{Bounded, Lenient, Path, parameter, read};
 use crate::prelude::*;
-use crate::topic_admin::{TopicAdmin, TopicChange, managing_rights};
+use crate::topic_admin::{TopicAdmin, TopicChange, managing_rights, require_settings};
 
 /// The most topics whose settings one request changes. Each takes several requests to Kafka.
 const MAX_TOPICS: usize = 100;
@@ -322,6 +322,15 @@ pub(super) async fn alter_brokers(
     request.note_change(
         || json!({"broker": broker, "configs": names, "validate_only": input.is_validate_only}),
     );
+    let first_broker = cluster.metadata.brokers.first().map(|it| it.id);
+    if let Some(id) = broker.or(first_broker) {
+        let listed = admin.configs(&ConfigOwner::Broker(id)).await?;
+        // Kafka lists the settings of a listener only if they are set.
+        let names = names
+            .into_iter()
+            .filter(|it| !it.starts_with("listener.name."));
+        require_settings(names, &listed)?;
+    }
     let owner = broker.map_or(ConfigOwner::Cluster, ConfigOwner::Broker);
     admin
         .alter_configs(&owner, &input.changes, input.is_validate_only)

@@ -5,6 +5,7 @@ use actix_web::http::StatusCode;
 use super::input::Path;
 use super::{karapace, strimzi};
 use crate::prelude::*;
+use crate::topic_admin::UNKNOWN_SETTING;
 
 /// The member of a [`Problem`] with a number that does not follow from its code.
 const NUMBER: &str = "error_code";
@@ -64,6 +65,7 @@ pub(super) fn number(problem: &Problem) -> u64 {
 
 pub(super) fn v3_number(problem: &Problem) -> u64 {
     match problem.code {
+        Code::TopicRefused if problem.extensions.contains_key(UNKNOWN_SETTING) => 404,
         Code::TopicExists | Code::TopicRefused => 40002,
         Code::TopicNotFound | Code::PartitionNotFound => 404,
         Code::InvalidField | Code::InvalidRecord => 400,

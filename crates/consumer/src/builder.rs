@@ -21,8 +21,7 @@ use super::worker::{ConsumerSettings, Worker, first_metadata};
 
 /// How long Kafka may take to describe the topics.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long `build` waits for the ids of the topics. Then it continues without them, because the
-/// embedded broker never returns any.
+/// How long `build` waits for the ids of the topics. Then it continues without them.
 const FIRST_IDS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `build` waits for the group to assign partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);

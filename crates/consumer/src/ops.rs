@@ -360,9 +360,7 @@ impl Worker {
             .has_group()
             .then(|| finder.topic_ids(&connection, topics));
         let finding = async move {
-            // If the ids cannot be fetched, the next regular check notices a new topic. A session waits
-            // for them instead, because it knows whether its broker is librdkafka's mock cluster, which
-            // never returns them.
+            // If the ids cannot be fetched, the next regular check notices a new topic.
             let ids = OptionFuture::from(ids).await;
             let ids = ids.and_then(Result::ok).unwrap_or_default();
             // Even the first assignment needs a new `KafkaConsumer` for a recreated topic, because

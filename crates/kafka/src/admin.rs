@@ -183,7 +183,7 @@ impl Admin<'_> {
                 MetadataScope::AllTopics => cluster.all_metadata(deadline)?,
                 MetadataScope::NoTopics => ffi::TopicsMetadata {
                     brokers: cluster.brokers(deadline)?,
-                    topics: Vec::new(),
+                    ..ffi::TopicsMetadata::default()
                 },
             };
             metadata.brokers.sort_by_key(|broker| broker.id);

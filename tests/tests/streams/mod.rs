@@ -19,7 +19,7 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{ApiClient, Event, EventReader, TestNode, eventually};
+use sluice_tests::{ApiClient, Event, EventReader, TestNode};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -33,20 +33,6 @@ pub(crate) async fn open(client: &ApiClient, topic: &str, query: &str) -> (Event
     let first = stream.next().await.unwrap();
     assert_eq!(first.name, "position", "{first:?}");
     (stream, first.id.unwrap())
-}
-
-/// Opens a stream, and reconnects while it begins with a 503 or a 504. Any other error fails the test.
-pub(crate) async fn open_with_retries(client: &ApiClient, topic: &str, query: &str) -> EventReader {
-    eventually(3 * DEADLINE, "the stream opens", async || {
-        let mut stream = EventReader::open(request(client, topic, query)).await;
-        let first = stream.next().await.unwrap();
-        if matches!(first.data["status"].as_u64(), Some(503 | 504)) {
-            return Err(first.data.to_string());
-        }
-        assert_eq!(first.name, "position", "{first:?}");
-        Ok(stream)
-    })
-    .await
 }
 
 /// Returns the next event that has more than a cursor.

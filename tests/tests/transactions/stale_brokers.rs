@@ -136,9 +136,7 @@ async fn no_position_is_reset(kafka: &TestKafka, misled: &ApiClient) {
     let informed = informed.start().await;
     let (mut stream, _) = streams::open(&informed.client(), "log", "from=earliest").await;
     let (_, cursor) = streams::values(&mut stream, 3).await;
-    // librdkafka asks the controller for the topic's id. The metadata names a random broker as the
-    // controller, and that may be the one which this node cannot reach.
-    let mut stream = streams::open_with_retries(misled, "log", &format!("after={cursor}")).await;
+    let (mut stream, _) = streams::open(misled, "log", &format!("after={cursor}")).await;
     let seek = json!({"topic": "log", "partition": 0, "offset": 3});
     insist(async || misled.seek("log", &seek).await).await;
     let polled = insist(async || misled.consume("log", json!({"timeout_ms": 2000})).await).await;

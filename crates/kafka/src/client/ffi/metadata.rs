@@ -1,14 +1,15 @@
 //! Fetches the metadata of several topics, or of all, with one request.
 
 use std::collections::BTreeSet;
-use std::ffi::{c_char, c_int};
-use std::ptr;
+use std::ffi::{CString, c_char, c_int};
 use std::time::Duration;
+use std::{ptr, slice};
 
 use rdkafka::client::Client;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::types::RDKafkaRespErr;
 use rdkafka::{ClientContext, bindings as sys};
+use sluice_runtime::Deadline;
 use sluice_types::{Partition, TopicName};
 
 use super::conversion::{borrow_array, copy_text, error_code};
@@ -38,6 +39,8 @@ pub(crate) fn request_missing_metadata<C: ClientContext>(client: &Client<C>) {
 /// Kafka's response to a `Metadata` request, with the error of each topic.
 #[derive(Default)]
 pub(crate) struct TopicsMetadata {
+    /// The broker that has responded, if its id is known.
+    pub sender: Option<i32>,
     pub brokers: Vec<BrokerMetadata>,
     pub topics: Vec<TopicMetadata>,
 }
@@ -83,7 +86,37 @@ fn named_metadata<C: ClientContext>(
 ) -> Result<TopicsMetadata, KafkaError> {
     let names = topics.iter().map(|topic| c_string(topic.as_str()));
     let names: Result<Vec<_>, _> = names.collect();
-    let names = names.map_err(KafkaError::MetadataFetch)?;
+    request_topics(client, &names.map_err(KafkaError::MetadataFetch)?, wait)
+}
+
+/// *Blocking.* Returns the id of a connected broker that has just responded to a request for `topic`.
+///
+/// # Errors
+/// No broker responded in time.
+pub(super) fn responding_broker<C: ClientContext>(
+    client: &Client<C>,
+    topic: &CString,
+    deadline: Deadline,
+) -> Result<i32, Code> {
+    while !deadline.remaining().is_zero() {
+        match request_topics(client, slice::from_ref(topic), deadline.remaining()) {
+            Ok(TopicsMetadata {
+                sender: Some(broker),
+                ..
+            }) => return Ok(broker),
+            // A bootstrap server has no id, and a connection can break at any time.
+            Ok(_) | Err(KafkaError::MetadataFetch(Code::BrokerTransportFailure)) => {}
+            Err(error) => return Err(error.rdkafka_error_code().unwrap_or(Code::Fail)),
+        }
+    }
+    Err(Code::OperationTimedOut)
+}
+
+fn request_topics<C: ClientContext>(
+    client: &Client<C>,
+    names: &[CString],
+    wait: Duration,
+) -> Result<TopicsMetadata, KafkaError> {
     let pointers = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
     // SAFETY: the client and the names live through the call, which returns metadata or an error.
     unsafe {
@@ -163,6 +196,7 @@ unsafe fn copy_metadata(metadata: &sys::rd_kafka_metadata) -> TopicsMetadata {
         };
         let topics = borrow_array(metadata.topics, metadata.topic_cnt).iter();
         TopicsMetadata {
+            sender: (metadata.orig_broker_id >= 0).then_some(metadata.orig_broker_id),
             brokers: brokers.collect(),
             topics: topics.filter_map(copy_topic).collect(),
         }

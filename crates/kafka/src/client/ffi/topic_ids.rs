@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use rdkafka::bindings as sys;
 use rdkafka::error::RDKafkaErrorCode;
+use sluice_runtime::Deadline;
 use sluice_types::{Partition, PartitionMap, TopicId, TopicName, TopicPartition};
 
 use super::admin::items;
 use super::conversion::{borrow_array, copy_text, error_code};
+use super::metadata::responding_broker;
 use super::writer_offsets::{admin_request, c_string};
 use crate::client::known_brokers::join_address;
 
@@ -154,8 +156,7 @@ pub(crate) fn brokers_known_to<C: rdkafka::ClientContext>(
 /// How topics are described.
 #[derive(Clone, Copy)]
 enum Describe {
-    /// librdkafka asks the controller, and KRaft names a random broker as that. The request waits for
-    /// that broker even if others are reachable.
+    /// At a broker to which the client is connected.
     Anywhere,
     AtBroker(i32),
     /// As `Anywhere`, with the operations that Kafka's ACLs allow the client.
@@ -170,6 +171,18 @@ fn describe<C: rdkafka::ClientContext, T>(
     wait: Duration,
     copy: impl Fn(*const sys::rd_kafka_TopicDescription_t) -> T,
 ) -> Result<Vec<T>, RDKafkaErrorCode> {
+    let Some(first_topic) = topics.first() else {
+        return Ok(Vec::new());
+    };
+    let deadline = Deadline::after(wait);
+    // librdkafka would choose the controller. KRaft names a random broker as that, and the request would
+    // wait for it even if only others are reachable.
+    let broker = match how {
+        Describe::AtBroker(broker) => broker,
+        Describe::Anywhere | Describe::WithOperations => {
+            responding_broker(client, first_topic, deadline)?
+        }
+    };
     let mut names: Vec<*const c_char> = topics.iter().map(|topic| topic.as_ptr()).collect();
     let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
     // SAFETY: the client and the names live through the calls. The collection belongs to this
@@ -178,19 +191,14 @@ fn describe<C: rdkafka::ClientContext, T>(
     unsafe {
         let asked = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
         let send = |options: *mut _, queue| {
-            match how {
-                Describe::Anywhere => {}
-                Describe::AtBroker(broker) => {
-                    sys::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
-                }
+            sys::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
+            if matches!(how, Describe::WithOperations) {
                 // The call fails only for options of another request.
-                Describe::WithOperations => {
-                    sys::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
-                }
+                sys::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
             }
             sys::rd_kafka_DescribeTopics(client.native_ptr(), asked, options, queue);
         };
-        let result = admin_request(client, op, wait, send, |event| {
+        let result = admin_request(client, op, deadline.remaining(), send, |event| {
             let result = sys::rd_kafka_event_DescribeTopics_result(event);
             if result.is_null() {
                 return Ok(Vec::new());

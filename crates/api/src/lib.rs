@@ -13,6 +13,7 @@
 //! console/     the web page that shows these
 //! topics.rs    describes and creates topics; topic_changes.rs changes and deletes them
 //! topic_admin.rs  what all APIs check before they create, change or delete a topic
+//! topic_notice.rs  tells all nodes of such a change
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
@@ -54,6 +55,7 @@ mod tests;
 mod tickets;
 mod topic_admin;
 mod topic_changes;
+mod topic_notice;
 mod topics;
 mod whoami;
 
@@ -110,6 +112,7 @@ pub static PEER_ROUTES: &[&[PeerRoute]] = &[
     one_call::PEER_ROUTES,
     rest_proxy::PEER_ROUTES,
     admin::PEER_ROUTES,
+    topic_notice::PEER_ROUTES,
 ];
 
 fn apis(has_access_rules: bool) -> Vec<&'static ApiDefinition> {

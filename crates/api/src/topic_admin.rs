@@ -1,7 +1,5 @@
 //! Creates, changes and deletes topics for all APIs that can, so that none of them can forget the
-//! bounds of the caller's roles or the queues that use a topic.
-
-use std::time::Duration;
+//! bounds of the caller's roles or the queues that use a topic, or confirm a change too early.
 
 use sluice_access_rules::{OutOfBounds, PreviousValue, TopicBounds};
 use sluice_kafka::Error as KafkaError;
@@ -9,18 +7,15 @@ use sluice_kafka::admin::{
     Admin, ConfigChanges, ConfigOwner, ConfigSource, Configs, MetadataScope, PartitionMetadata,
     TopicSettings,
 };
-use sluice_runtime::Deadline;
 use sluice_types::QueueSpec;
 
 use crate::prelude::*;
+use crate::topic_notice::tell_all_nodes;
 
 /// The member of a [`Problem`] that names a setting which does not exist.
 pub(crate) const UNKNOWN_SETTING: &str = "unknown_setting";
 /// The most queues that an error names.
 const MAX_NAMED_QUEUES: usize = 10;
-/// How long a request waits for the leaders of new partitions, and the time between two checks.
-const MAX_LEADER_WAIT: Duration = Duration::from_secs(5);
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What is left out stays as it is.
 #[derive(Default)]
@@ -101,8 +96,12 @@ impl<'a> TopicAdmin<'a> {
             let brokers = self.admin.metadata(MetadataScope::NoTopics).await?.brokers;
             self.check(|bounds| bounds.check_replicas(replicas, brokers.len()))?;
         }
+        if settings.is_validate_only {
+            return Ok(self.admin.create_topic(self.topic, settings).await?);
+        }
+        self.wait_for_predecessor(&settings).await?;
         let created = self.admin.create_topic(self.topic, settings).await?;
-        self.wait_for_leaders(created.len()).await;
+        self.confirm_partitions(0, created.len()).await?;
         Ok(created)
     }
 
@@ -137,12 +136,18 @@ impl<'a> TopicAdmin<'a> {
         self.admin
             .alter_configs(&owner, &change.configs, change.is_validate_only)
             .await?;
-        if total == before || change.is_validate_only {
+        if change.partitions.is_none() || change.is_validate_only {
+            return Ok(0);
+        }
+        if total == before {
+            // This may repeat a request that could not confirm them.
+            self.confirm_partitions(total.saturating_sub(1), total)
+                .await?;
             return Ok(0);
         }
         match self.admin.add_partitions(self.topic, total, false).await {
             Ok(()) => {
-                self.wait_for_leaders(total).await;
+                self.confirm_partitions(before, total).await?;
                 Ok(total - before)
             }
             Err(error) if change.configs.is_empty() => Err(error.into()),
@@ -165,27 +170,46 @@ impl<'a> TopicAdmin<'a> {
             let advice = "Deleting it loses unfinished messages or dead letters. Delete or change the queue first, or force the deletion.";
             self.refuse_if_used(is_user, advice).await?;
         }
-        Ok(self.admin.delete_topic(self.topic.clone()).await?)
+        self.admin.delete_topic(self.topic.clone()).await?;
+        self.confirm(async || self.admin.is_gone(self.topic).await)
+            .await
     }
 
-    /// A broker lists a new partition before it has opened its log. Until then, a request for its
-    /// offsets fails. The change is made in any case, so this reports no error.
-    async fn wait_for_leaders(&self, total: usize) {
-        let count = i32::try_from(total).unwrap_or_default();
-        let all = Partitions::all_of([(self.topic, &count)]);
-        let admin = Admin {
-            // The rest of the time is for the response.
-            deadline: Deadline::after(MAX_LEADER_WAIT.min(self.admin.deadline.remaining() / 2)),
-            ..self.request.admin()
-        };
-        while admin.deadline.remaining() > LEADER_CHECK_INTERVAL {
-            match admin.bounds(all.clone()).await {
-                Ok(logs) if logs.len() == all.len() => return,
-                Ok(_) | Err(KafkaError::KafkaUnavailable(_)) => {}
-                Err(_) => return,
+    /// Waits until no broker lists a deleted topic of this name, whose log would take the first writes.
+    async fn wait_for_predecessor(&self, settings: &TopicSettings) -> Result<(), KafkaError> {
+        let is_gone = async || {
+            if self.admin.is_gone(self.topic).await? {
+                return Ok(true);
             }
-            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
-        }
+            // Only the controller knows whether the topic is deleted. If not, this fails.
+            let trial = TopicSettings {
+                is_validate_only: true,
+                ..settings.clone()
+            };
+            self.admin.create_topic(self.topic, trial).await?;
+            Ok(false)
+        };
+        self.admin.wait_until(is_gone).await
+    }
+
+    async fn confirm_partitions(&self, before: usize, total: usize) -> Result<(), Problem> {
+        let [before, total] = [before, total].map(|it| i32::try_from(it).unwrap_or(i32::MAX));
+        self.confirm(async || self.admin.are_ready(self.topic, before..total).await)
+            .await
+    }
+
+    /// Waits until the brokers have applied a change that Kafka has accepted, and all nodes know it.
+    async fn confirm(
+        &self,
+        is_applied: impl AsyncFn() -> Result<bool, KafkaError>,
+    ) -> Result<(), Problem> {
+        self.admin.wait_until(is_applied).await.map_err(|error| {
+            KafkaError::OutcomeUnknown(format!(
+                "kafka has accepted the change, but not all brokers have confirmed it: {error}"
+            ))
+        })?;
+        let deadline = self.admin.deadline.instant();
+        Ok(tell_all_nodes(self.request.state(), self.topic, deadline).await?)
     }
 
     async fn count_partitions(&self) -> Result<usize, Problem> {

@@ -4,6 +4,7 @@
 //! admin/topics.rs   creates and deletes topics, adds partitions, and lists reassignments
 //! admin/configs.rs  reads and changes the settings of topics and brokers
 //! admin/acls.rs     lists, creates and deletes ACLs
+//! admin/propagation.rs  waits until all brokers have applied a change of a topic
 //! admin/changes.rs  what these changes share: their limits and their errors
 //! ```
 //! All requests can fail like [`Kafka::describe_topics`].
@@ -11,6 +12,7 @@
 mod acls;
 mod changes;
 mod configs;
+mod propagation;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -58,6 +58,11 @@ impl Guarded {
         self.producers.budget()
     }
 
+    /// See [`Producers::note_topic_change`].
+    pub fn note_topic_change(&self, topic: &TopicName) {
+        self.producers.note_topic_change(topic);
+    }
+
     pub fn producer_totals(&self) -> ProducerTotals {
         self.producers.totals()
     }

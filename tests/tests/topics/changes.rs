@@ -2,9 +2,9 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{TestQueue, eventually, unique};
+use sluice_tests::{TestQueue, unique};
 
-use super::{DAY, DEADLINE, Fixture, Version3, WEEK};
+use super::{DAY, Fixture, Version3, WEEK};
 use crate::operations::Shell;
 
 #[tokio::test]
@@ -52,8 +52,7 @@ async fn a_team_changes_and_deletes_its_topic() {
     );
 
     team.call(Method::DELETE, &path, ()).await.expect(204);
-    let is_gone = async || team.call(Method::GET, &path, ()).await.status() == Some(404);
-    eventually(DEADLINE, "the topic is gone", is_gone).await;
+    team.call(Method::GET, &path, ()).await.expect(404);
     for (method, body) in [(Method::DELETE, Value::Null), (Method::PATCH, json!({}))] {
         let late = team.call(method, &path, body).await;
         late.expect_problem(404, "topic_not_found");

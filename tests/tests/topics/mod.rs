@@ -1,6 +1,7 @@
 //! Tests changing topics, brokers and ACLs, through Sluice's own API and through version 3.
 
 mod changes;
+mod propagation;
 mod version_3;
 
 use std::fs;

@@ -12,7 +12,7 @@ use rdkafka::message::{BorrowedMessage, DeliveryResult, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::util::Timeout;
 use rdkafka::{ClientConfig, Statistics};
-use sluice_runtime::{BlockingPool, Headroom};
+use sluice_runtime::{BlockingPool, Deadline, Headroom};
 use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -23,6 +23,7 @@ use super::delivery::PendingRecord;
 use super::delivery_error::{self, WriteStatus};
 use super::metrics::{ProducerMetrics, SentByteCounters};
 use super::record::{RecordError, RecordMetadata};
+use super::topic_changes::{KnownUntil, TopicChanges};
 use crate::client::{
     self, AccountLogin, CircuitBreaker, ClientUser, LibrdkafkaClient, RefusedLogins, ffi,
 };
@@ -85,6 +86,7 @@ pub(super) struct KafkaProducer {
     pub(super) delivery_timeout: Option<Duration>,
     /// See [`hold_until_flushed`](Self::hold_until_flushed).
     flush_guard: Mutex<Option<watch::Receiver<()>>>,
+    pub(super) known_until: KnownUntil,
 }
 
 impl KafkaProducer {
@@ -118,6 +120,7 @@ impl KafkaProducer {
             is_withdrawal_scheduled: AtomicBool::new(false),
             delivery_timeout: delivery_timeout(&client),
             flush_guard: Mutex::default(),
+            known_until: KnownUntil::now(),
         })
     }
 
@@ -254,6 +257,11 @@ impl KafkaProducer {
     pub(super) fn refresh_metadata(&self, topic: &str, wait: Duration) {
         // If this fails, the error appears when the record is sent.
         let _ = self.producer().client().fetch_metadata(Some(topic), wait);
+    }
+
+    /// See [`TopicChanges::catch_up`]. Blocks.
+    pub(super) fn catch_up(&self, changes: &TopicChanges, deadline: Deadline) -> Result<(), Error> {
+        changes.catch_up(self.producer().client(), &self.known_until, deadline)
     }
 
     /// Waits until the producer's queue has no records. Returns how many records are left. Blocks.

@@ -4,6 +4,7 @@
 //! ```text
 //!   request -- ProduceRequest --> producers.rs     does the topic exist? (topic_cache.rs)
 //!                                      |           is there capacity? (Budget)
+//!                                      |           has the topic just changed? (topic_changes.rs)
 //!                                      |           which schemas? (sluice_formats)
 //!                                 convert.rs       all records: text -> bytes (sluice_formats)
 //!                                 enqueue.rs       each record in order, with a PendingRecord
@@ -34,6 +35,7 @@ mod record_writer;
 #[cfg(test)]
 mod tests;
 mod topic_cache;
+mod topic_changes;
 pub mod transaction;
 
 pub(crate) use account_producers::AccountProducers;

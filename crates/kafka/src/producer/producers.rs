@@ -18,6 +18,7 @@ use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::{ProducerMetrics, ProducerTotals};
 use super::record::{Compression, ProduceRequest, ProducerRecord, trace_cost};
 use super::topic_cache::TopicCache;
+use super::topic_changes::TopicChanges;
 use crate::accounts::KafkaAccount;
 use crate::{Error, Feature, Kafka};
 
@@ -40,6 +41,7 @@ pub(super) struct ProducersInner {
     /// Whether the operator has set `linger.ms`.
     has_own_linger: bool,
     budget: Budget,
+    pub(super) topic_changes: Arc<TopicChanges>,
     pub(super) metrics: Arc<ProducerMetrics>,
 }
 
@@ -70,6 +72,7 @@ impl Producers {
                 .with_min_share(config.max_request_bytes)
                 .with_gauge(metrics.buffered_bytes.clone()),
             has_own_linger: config.sets_linger(&kafka.config),
+            topic_changes: Arc::default(),
             kafka: Arc::clone(kafka),
             config,
             metrics,
@@ -85,6 +88,14 @@ impl Producers {
     /// Returns the size of the largest record, in bytes.
     pub fn max_record_bytes(&self) -> usize {
         self.0.config.max_record_bytes
+    }
+
+    /// Makes all later writes to a topic use the partitions that Kafka then reports, also in transactions.
+    pub fn note_topic_change(&self, topic: &TopicName) {
+        self.0.topic_changes.note(topic);
+        for account in self.0.kafka.accounts.all() {
+            account.producers.topics.forget(topic);
+        }
     }
 
     /// Returns the number of partitions of a topic, as the producers of `identity` know it.
@@ -212,6 +223,12 @@ impl Producers {
             self.producer(&account, request.compression, linger, &request.topic)
                 .await?
         };
+        if (inner.topic_changes).is_outdated(&request.topic, &producer.known_until) {
+            let changes = Arc::clone(&inner.topic_changes);
+            let outdated = Arc::clone(&producer);
+            let catch_up = move || outdated.catch_up(&changes, deadline);
+            inner.kafka.blocking.run(catch_up).await??;
+        }
         let began = Instant::now();
         let is_large = charge.amount() > LARGE_BYTES || request.records.len() > LARGE_RECORDS;
         let mut enqueuer = Enqueuer {

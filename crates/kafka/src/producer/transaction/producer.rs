@@ -28,6 +28,7 @@ use crate::producer::delivery_error::{
     WriteStatus, may_concern_other_record, name_acl, record_error,
 };
 use crate::producer::kafka_producer::confirmed_metadata;
+use crate::producer::topic_changes::KnownUntil;
 use crate::{Error, Feature, RecordMetadata};
 
 /// How long Kafka may take to initialize a producer, or to acknowledge the records and offsets of a
@@ -133,6 +134,7 @@ impl From<Error> for Failure {
 pub(super) struct TransactionalProducer {
     pub(super) client: ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<ReportContext>>>,
     id: String,
+    pub(super) known_until: KnownUntil,
     /// The last commit that this producer has seen for each writer, by its group.
     pub(super) writers: HashMap<String, Commits>,
 }
@@ -159,6 +161,7 @@ impl TransactionalProducer {
         let producer = Self {
             client: ClosedOnDrop::new(create_observed(&config, context, |_| {})?, closer),
             id,
+            known_until: KnownUntil::now(),
             writers: HashMap::new(),
         };
         let wait = deadline.remaining().min(STEP_TIMEOUT);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use prometheus_metric_storage::MetricStorage;
+use rdkafka::producer::Producer;
 use serde::{Deserialize, Serialize};
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{Deadline, Permits, Reservation, work};
@@ -185,7 +186,12 @@ impl Transactions {
     ) -> Result<T, Error> {
         let share = timeout_at(deadline.instant(), self.0.shares.acquire(principal)).await;
         let _share = share.map_err(|_| Error::KafkaTimeout)?;
-        self.pool(user)?.run(settings, deadline, work).await
+        let changes = Arc::clone(&self.shared().topic_changes);
+        let attempt = move |producer: &mut TransactionalProducer| {
+            changes.catch_up(producer.client.client(), &producer.known_until, deadline)?;
+            work(producer)
+        };
+        self.pool(user)?.run(settings, deadline, attempt).await
     }
 
     fn pool(&self, user: Option<&KafkaUserName>) -> Result<Arc<ProducerPool>, Error> {

@@ -1,4 +1,4 @@
-"""The case of tests/checks/check-console that creates, changes and deletes a topic."""
+"""The case of tests/checks/check-console that creates, changes, empties and deletes a topic."""
 
 import json
 
@@ -49,6 +49,11 @@ def check(harness: live.Harness, _clients: Clients, page: Console) -> None:
     page.browser.run("document.querySelector('dialog [name=reset]').click()")
     page.confirm("Change")
     page.close("compression.type is producer.")
+
+    page.use("button", "Empty")
+    page.type("dialog [name=name]", TOPIC)
+    page.confirm("Delete all records")
+    page.close(f"The records of {TOPIC} are deleted.")
 
     queue = f"{harness.nodes[0].url}/api/queues/managed"
     headers = {"Authorization": f"Bearer {KEYS['shop']}"}

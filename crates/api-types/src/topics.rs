@@ -139,6 +139,6 @@ impl TopicConfigChanges {
 #[derive(Serialize, Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 pub struct DeleteTopicQuery {
-    /// Whether to delete the topic even if a queue uses it
+    /// Whether to delete even if a queue uses the topic
     pub force: Option<Flag>,
 }

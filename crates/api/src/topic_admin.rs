@@ -160,19 +160,30 @@ impl<'a> TopicAdmin<'a> {
 
     /// Deletes the topic. If a queue uses it, that must be forced.
     pub(crate) async fn delete(&self, is_forced: bool) -> Result<(), Problem> {
-        self.request.note_change(|| json!({"force": is_forced}));
-        // Only a caller to whom Kafka shows the topic may learn that a queue uses it.
-        self.count_partitions().await?;
-        let is_user = |queue: &QueueSpec| {
-            queue.topics.contains(self.topic) || queue.dead_letter_topic == *self.topic
-        };
-        if !is_forced {
-            let advice = "Deleting it loses unfinished messages or dead letters. Delete or change the queue first, or force the deletion.";
-            self.refuse_if_used(is_user, advice).await?;
-        }
+        self.check_deletion(is_forced).await?;
         self.admin.delete_topic(self.topic.clone()).await?;
         self.confirm(async || self.admin.is_gone(self.topic).await)
             .await
+    }
+
+    /// Deletes the records of the topic. If a queue uses it, that must be forced.
+    pub(crate) async fn empty(&self, is_forced: bool) -> Result<(), Problem> {
+        self.check_deletion(is_forced).await?;
+        Ok(self.admin.empty_topic(self.topic).await?)
+    }
+
+    async fn check_deletion(&self, is_forced: bool) -> Result<(), Problem> {
+        self.request.note_change(|| json!({"force": is_forced}));
+        // Only a caller to whom Kafka shows the topic may learn that a queue uses it.
+        self.count_partitions().await?;
+        if is_forced {
+            return Ok(());
+        }
+        let is_user = |queue: &QueueSpec| {
+            queue.topics.contains(self.topic) || queue.dead_letter_topic == *self.topic
+        };
+        let advice = "Deleting its records loses unfinished messages or dead letters. Delete or change the queue first, or force the deletion.";
+        self.refuse_if_used(is_user, advice).await
     }
 
     /// Waits until no broker lists a deleted topic of this name, whose log would take the first writes.

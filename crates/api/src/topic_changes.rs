@@ -1,4 +1,4 @@
-//! Changes and deletes a topic in Sluice's own API. `topic_admin.rs` decides what is allowed.
+//! Changes, empties and deletes a topic in Sluice's own API. `topic_admin.rs` decides what is allowed.
 
 use sluice_api_types::topics::{ChangeTopicRequest, DeleteTopicQuery, KEYS_MOVE};
 
@@ -127,5 +127,32 @@ impl Input for Delete {
 async fn delete(request: &RequestContext, input: Delete) -> Result<Reply, Problem> {
     let admin = TopicAdmin::new(request, &input.topic)?;
     admin.delete(input.is_forced).await?;
+    Ok(Reply::no_content())
+}
+
+operation! {
+    /// Empties a topic: deletes the records that it has now.
+    ///
+    /// The topic keeps its settings, and its offsets go on from where they were. A group that had not
+    /// read all records is told of the gap. The right and `force` are the same as for deleting the topic.
+    EMPTY: DELETE "/api/topics/{topic}/records" => serve_here(empty),
+    effect: WriteOnce,
+    audit: EmptyTopic,
+    response_type: Other,
+    errors: &[KAFKA_ERRORS, &[
+        TopicManagementDisabled, TopicNotFound, TopicInUse, TopicRefused, PartitionUnavailable,
+        UnsupportedByDevBroker, NoQuorum, OutcomeUnknown,
+    ]],
+    query: DeleteTopicQuery,
+    openapi: {
+        operation_id = "empty_topic",
+        params(("topic" = ApiTopicName, Path, description = "The topic")),
+        responses((status = 204, description = "The records are deleted")),
+    }
+}
+
+async fn empty(request: &RequestContext, input: Delete) -> Result<Reply, Problem> {
+    let admin = TopicAdmin::new(request, &input.topic)?;
+    admin.empty(input.is_forced).await?;
     Ok(Reply::no_content())
 }

@@ -14,12 +14,12 @@ use sluice_types::{AdminRight, Offsets};
 
 use crate::prelude::*;
 use crate::topic_admin::{TopicAdmin, managing_rights};
-use crate::topic_changes::{CHANGE, DELETE};
+use crate::topic_changes::{CHANGE, DELETE, EMPTY};
 
 pub(crate) static API: ApiDefinition = ApiDefinition::new(
     &[PortKind::Client, PortKind::Admin],
     "topics",
-    &[&DESCRIBE, &CREATE, &CHANGE, &DELETE],
+    &[&DESCRIBE, &CREATE, &CHANGE, &DELETE, &EMPTY],
 );
 
 operation! {

@@ -38,7 +38,7 @@ pub enum Command {
     Groups(groups::Args),
     /// Manages queues, their messages and their dead letters
     Queues(Box<queues::Args>),
-    /// Lists, shows, creates, changes and deletes topics
+    /// Lists, shows, creates, changes, empties and deletes topics
     Topics(topics::Args),
     /// Writes each line of standard input to a topic
     Produce(produce::Args),

@@ -1,4 +1,4 @@
-//! `sluice topics` lists, shows, creates, changes and deletes topics.
+//! `sluice topics` lists, shows, creates, changes, empties and deletes topics.
 
 use std::collections::BTreeMap;
 
@@ -44,16 +44,21 @@ enum Command {
     },
     /// Adds partitions to a topic, or changes its settings
     Change(ChangeArgs),
+    /// Deletes all records of a topic, and keeps the topic
+    Empty(DeleteArgs),
     /// Deletes a topic with all its records
-    Delete {
-        topic: TopicName,
-        /// Deletes it even if a queue uses it
-        #[arg(long)]
-        force: bool,
-        /// Does not ask
-        #[arg(long)]
-        yes: bool,
-    },
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct DeleteArgs {
+    topic: TopicName,
+    /// Deletes even if a queue uses the topic
+    #[arg(long)]
+    force: bool,
+    /// Does not ask
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -96,12 +101,25 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
         }
         Command::Show { topic } => client.get(&["api", "topics", topic.as_str()]),
         Command::Change(args) => return change(client, args).await,
-        Command::Delete { topic, force, yes } => {
+        Command::Empty(DeleteArgs { topic, force, yes }) => {
+            confirm(&format!("Delete all records of {topic}?"), *yes)?;
+            delete(
+                client,
+                &["api", "topics", topic.as_str(), "records"],
+                *force,
+            )
+            .await?;
+            client.print_text(&format!("The records of {topic} are deleted\n"));
+            return Ok(());
+        }
+        Command::Delete(DeleteArgs { topic, force, yes }) => {
             confirm(
                 &format!("Delete the topic {topic} with all its records?"),
                 *yes,
             )?;
-            return delete(client, topic, *force).await;
+            delete(client, &["api", "topics", topic.as_str()], *force).await?;
+            client.print_text(&format!("{topic} is deleted\n"));
+            return Ok(());
         }
         Command::Create {
             topic,
@@ -150,18 +168,17 @@ async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn delete(client: &Client, topic: &TopicName, is_forced: bool) -> Result<(), Failure> {
+async fn delete(client: &Client, path: &[&str], is_forced: bool) -> Result<(), Failure> {
     let query = DeleteTopicQuery {
         force: Some(Flag(is_forced)),
     };
-    let request = client.request(Method::DELETE, &["api", "topics", topic.as_str()]);
+    let request = client.request(Method::DELETE, path);
     if let Err(mut failure) = client.send(request.query(&query)).await {
         if failure.has_code(Code::TopicInUse) {
             failure.message += " On the command line, add --force.";
         }
         return Err(failure);
     }
-    client.print_text(&format!("{topic} is deleted\n"));
     Ok(())
 }
 

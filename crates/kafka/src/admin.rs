@@ -1,7 +1,7 @@
 //! Describes brokers, topics and consumer groups, and sets the offsets of groups without members.
 //!
 //! ```text
-//! admin/topics.rs   creates and deletes topics, adds partitions, and lists reassignments
+//! admin/topics.rs   creates, empties and deletes topics, adds partitions, and lists reassignments
 //! admin/configs.rs  reads and changes the settings of topics and brokers
 //! admin/acls.rs     lists, creates and deletes ACLs
 //! admin/propagation.rs  waits until all brokers have applied a change of a topic

@@ -218,6 +218,9 @@ async fn a_topic_of_a_queue_is_deleted_only_by_force() {
                 refused.text
             );
         }
+        let records = format!("{path}/records");
+        let refused = platform.call(Method::DELETE, &records, ()).await;
+        refused.expect_problem(409, "topic_in_use");
         let path = format!("/topics/{topic}");
         v3.expect_error(Method::DELETE, &path, Value::Null, 409, queue.name())
             .await;
@@ -243,6 +246,52 @@ async fn a_topic_of_a_queue_is_deleted_only_by_force() {
         .await;
     queue.delete().await.expect(204);
     platform.call(Method::DELETE, &path, ()).await.expect(204);
+}
+
+#[tokio::test]
+async fn a_topic_is_emptied_and_its_offsets_go_on() {
+    let fixture = Fixture::shared().await;
+    let platform = fixture.client("platform");
+    let topic = fixture.create_topic().await;
+    let path = format!("/api/topics/{topic}/records");
+    let latest = format!("/messages/{topic}");
+    let write = async || {
+        let records =
+            json!({"records": [{"value": 1, "partition": 0}, {"value": 2, "partition": 1}]});
+        platform.produce(&topic, &[], records).await.expect(200)
+    };
+    write().await;
+    let before = platform.call(Method::GET, &latest, ()).await.expect(200);
+    assert!(before.text.contains("offset"), "{}", before.text);
+    let refused = fixture.client("bob").call(Method::DELETE, &path, ()).await;
+    refused.expect_problem(403, "kafka_access_denied");
+
+    let shell = Shell(&fixture.node, Some(fixture.access.key("team")));
+    let empty = format!("topics empty {topic}");
+    shell.expect(&empty, 64, "add --yes").await;
+    shell
+        .expect(&format!("{empty} --yes"), 0, "are deleted")
+        .await;
+    fixture.audit_line(&["empty_topic", &topic, "\"ok\""]).await;
+    for reading in [&latest, &format!("{path}?from=earliest")] {
+        let after = platform.call(Method::GET, reading, ()).await.expect(200);
+        assert!(
+            !after.text.contains("\"value\""),
+            "{reading}: {}",
+            after.text
+        );
+    }
+    assert_eq!(write().await["offsets"][1]["offset"], 1);
+
+    let compacted = unique("compacted");
+    let body = json!({"topic": compacted, "configs": {"cleanup.policy": "compact"}});
+    platform
+        .call(Method::POST, "/api/topics", body)
+        .await
+        .expect(201);
+    let path = format!("/api/topics/{compacted}/records");
+    let refused = platform.call(Method::DELETE, &path, ()).await;
+    refused.expect_problem(422, "topic_refused");
 }
 
 #[tokio::test]

@@ -241,6 +241,8 @@ pub enum AuditedAction {
     CreateTopic,
     /// Adds partitions to a topic, or changes its settings.
     ChangeTopic,
+    /// Deletes all records of a topic.
+    EmptyTopic,
     DeleteTopic,
     /// Changes the settings of a broker, or the defaults of all.
     ChangeBroker,
@@ -306,6 +308,7 @@ impl AuditedAction {
             | Self::PurgeQueue
             | Self::DeleteQueue
             | Self::CreateTopic
+            | Self::EmptyTopic
             | Self::DeleteTopic
             | Self::ChangeTopic
             | Self::ChangeBroker

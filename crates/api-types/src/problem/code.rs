@@ -395,7 +395,7 @@ codes! {
             action: "After a retry, this usually means that the first attempt succeeded.",
         }
         TopicInUse = "topic_in_use", 409, "A queue uses the topic", Client, Refused {
-            cause: "The request would delete a topic that a queue reads, or delete or compact its dead-letter topic. Nothing changed.",
+            cause: "The request would delete or empty a topic that a queue reads, or delete, empty or compact its dead-letter topic. Nothing changed.",
             action: "Delete or change the queue first. To delete the topic anyway, add `force=true`.",
         }
         KafkaAccessDenied = "kafka_access_denied", 403, "Kafka refuses access", Kafka, Refused {

@@ -1,15 +1,16 @@
-//! Creates and deletes topics, adds partitions, and lists the partitions that move between brokers.
+//! Creates, empties and deletes topics, adds partitions, and lists the partitions that move between brokers.
 
 use std::collections::BTreeMap;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{Partition, PartitionMap, TopicName, TopicPartition};
+use sluice_types::{Offsets, Partition, PartitionMap, TopicName, TopicPartition};
 
 use super::changes::{METADATA_DELAY, check_texts, topic_change_error};
 use super::{AclOperation, Admin, MetadataScope, PartitionMetadata};
 use crate::Error;
 use crate::client::NeededAcl;
 use crate::client::ffi::{self, Request, Response};
+use crate::client::{code_to_error, offset_list};
 
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 
@@ -87,6 +88,35 @@ impl Admin<'_> {
             ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining()).map_err(
                 |refusal| topic_change_error(cluster, AclOperation::Delete, topic, refusal),
             )
+        })
+        .await
+    }
+
+    /// Deletes all records that the topic has now. Its offsets go on from there.
+    ///
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    /// [`Error::KafkaUnavailable`] if a partition has no leader.
+    pub async fn empty_topic(&self, topic: &TopicName) -> Result<(), Error> {
+        self.require_real_broker("delete records")?;
+        let partitions = self.partitions_of([topic]).await?;
+        let mut watermarks = self.high_watermarks(partitions.clone()).await?;
+        let mut ends = Offsets::new();
+        for at in partitions.iter() {
+            let no_leader = || Error::KafkaUnavailable(format!("{at} has no leader"));
+            ends.insert(&at, watermarks.remove(&at).ok_or_else(no_leader)??);
+        }
+        self.run(move |cluster, deadline| {
+            let wait = deadline.remaining();
+            let deleted = ffi::delete_records(cluster.native(), &offset_list(&ends)?, wait);
+            deleted.map_err(|code| match code {
+                Code::PolicyViolation => Error::TopicRefused(
+                    "records can be deleted only if cleanup.policy includes delete".to_owned(),
+                ),
+                Code::TopicAuthorizationFailed => code_to_error(code),
+                // Each leader deletes on its own, so others may have succeeded.
+                _ => Error::OutcomeUnknown(format!("kafka did not confirm all deletions: {code}")),
+            })
         })
         .await
     }

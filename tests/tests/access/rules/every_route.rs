@@ -87,7 +87,9 @@ pub(super) fn usage_of(method: &str, path: &str, topic: &str) -> (Access, u16, V
         ("GET", "/api/topics/{topic}") => (WithRights, 200, json!(null)),
         ("POST", "/api/topics") => (WithRights, 201, json!({"topic": unique("billing.new")})),
         ("PATCH", "/api/topics/{topic}") => (WithRights, 200, json!({"partitions": 2})),
-        ("DELETE", "/api/topics/{topic}") => (WithRights, 204, json!(null)),
+        ("DELETE", "/api/topics/{topic}" | "/api/topics/{topic}/records") => {
+            (WithRights, 204, json!(null))
+        }
         ("PUT", "/api/consumers/{id}/subscription") => {
             (Owner, 200, json!({"topic_pattern": topic}))
         }
@@ -233,7 +235,11 @@ pub(super) async fn call_of(
         kafka.commit(&group, topic, [(0, 1)]).await.unwrap();
     }
     let mut path = path.to_owned();
-    if path == "/api/topics/{topic}" && method != "GET" {
+    if matches!(
+        path.as_str(),
+        "/api/topics/{topic}" | "/api/topics/{topic}/records"
+    ) && method != "GET"
+    {
         let changed = unique("billing.new.orders");
         node.kafka().await.create_topic(&changed, 1).await.unwrap();
         path = path.replace("{topic}", &changed);

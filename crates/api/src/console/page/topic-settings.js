@@ -1,5 +1,5 @@
 // @ts-check
-// The settings of a topic, and the dialogs that create, change and delete topics.
+// The settings of a topic, and the dialogs that create, change, empty and delete topics.
 
 import { link, withQuery } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
@@ -63,19 +63,33 @@ function SettingForm({ topic, name }) {
     <//>`;
 }
 
+/**
+ * Sends a `DELETE` once the user has typed the name of the topic.
+ * @param {{topic: Topic, label: string, question: string, path: string, done: () => string}} props
+ */
+function DeletionForm({ topic, label, question, path, done }) {
+  const { values, field, checkbox } = useFields({});
+  return html`
+    <${Dialog} danger label=${label} question=${question} method="DELETE"
+      path=${withQuery(path, { force: values.force })} done=${done} isIncomplete=${values.name !== topic.topic}>
+      <label>Type its name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
+      <label class="inline"><input ...${checkbox('force')} />Force the deletion, even if a queue uses the topic</label>
+    <//>`;
+}
+
+/** @param {{topic: Topic}} props */
+function EmptyForm({ topic }) {
+  const done = () => `The records of ${topic.topic} are deleted.`;
+  return html`<${DeletionForm} topic=${topic} label="Empty" question="Delete all records of ${topic.topic}?" path="${pathOf(topic)}/records" done=${done} />`;
+}
+
 /** @param {{topic: Topic}} props */
 function DeleteForm({ topic }) {
-  const { values, field, checkbox } = useFields({});
   const done = () => {
     location.assign(link('topics'));
     return `${topic.topic} is deleted.`;
   };
-  return html`
-    <${Dialog} danger label="Delete" question="Delete ${topic.topic} with all its records?" method="DELETE"
-      path=${withQuery(pathOf(topic), { force: values.force })} done=${done} isIncomplete=${values.name !== topic.topic}>
-      <label>Type its name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
-      <label class="inline"><input ...${checkbox('force')} />Force the deletion, even if a queue uses the topic</label>
-    <//>`;
+  return html`<${DeletionForm} topic=${topic} label="Delete" question="Delete ${topic.topic} with all its records?" path=${pathOf(topic)} done=${done} />`;
 }
 
 /**
@@ -98,6 +112,7 @@ export function TopicSettings({ topic }) {
     <div class="actions">
       ${configs && html`<button onClick=${() => setShowsAll(!showsAll)}>${showsAll ? 'Hide defaults' : 'Show all'}</button>`}
       <${DialogButton} label="Add partitions"><${PartitionsForm} topic=${topic} /><//>
+      <${DialogButton} danger label="Empty"><${EmptyForm} topic=${topic} /><//>
       <${DialogButton} danger label="Delete"><${DeleteForm} topic=${topic} /><//>
     </div>`;
   return html`

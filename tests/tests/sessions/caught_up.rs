@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{TestSession, TestTopic, eventually};
+use sluice_tests::{TestNode, TestSession, TestTopic, eventually};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -105,4 +106,28 @@ async fn a_job_is_told_that_its_topic_was_deleted() {
         job.consume(poll).await.code() == Some("topic_not_found")
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_new_topic_of_a_pattern_counts_before_any_session_has_found_it() {
+    let topic = TestTopic::create(1).await;
+    let kafka = topic.kafka();
+    let pattern = json!({"topics": null, "topic_pattern": format!("{}.*", topic.name())});
+    let job = topic.subscribe(pattern).await;
+    wait_until_caught_up(&job).await;
+    let add_topic = async |suffix: &str| {
+        let name = format!("{}{suffix}", topic.name());
+        kafka.create_topic(&name, 1).await.unwrap();
+        kafka.fill(&name, 10, 0).await.unwrap();
+    };
+
+    add_topic("-eu").await;
+    assert_eq!(caught_up(&job).await, false);
+    job.delete().await;
+
+    add_topic("-us").await;
+    let admin = TestNode::shared().await.admin();
+    let path = format!("/api/groups/{}/lag", job.group());
+    let lag = admin.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(lag["lag_records"], 20, "{}", lag.text);
 }

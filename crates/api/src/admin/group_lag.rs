@@ -103,6 +103,10 @@ async fn known_topics(
         Err(sluice_kafka::Error::Unsupported(_)) => {}
         Err(error) => return Err(error.into()),
     }
+    // A topic that has appeared since may be the only reason to start a consumer.
+    let ownership = &request.state().ownership;
+    let matching = ownership.topics_matched_by_group(group, request.caller(), admin.deadline);
+    topics.extend(matching.await?);
     topics.retain(|topic| scope.may_ask_kafka_about(topic));
     if !topics.is_empty() {
         // A topic of a recent session may have been deleted.

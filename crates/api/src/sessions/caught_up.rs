@@ -2,7 +2,7 @@
 //! example the session of a run that was killed.
 
 use bytes::Bytes;
-use sluice_actors::{PollResponse, SnapshotState};
+use sluice_actors::{PollResponse, SessionError, SnapshotState};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error, LagRequest};
 use sluice_types::AssignmentMode;
@@ -32,22 +32,34 @@ async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
         return Ok(false);
     }
     let spec = session.spec;
+    let caller = here.call.caller();
+    // A selector leaves a deleted topic out by itself. Otherwise the job would never end.
+    let follows_topics = spec.options.selector.is_some();
     let (topics, counts_uncommitted) = match session.mode {
+        // The session finds a new topic only some seconds later.
+        AssignmentMode::Subscribed if follows_topics => {
+            let ownership = &here.node.ownership;
+            match ownership
+                .select_topics(spec.clone(), caller, deadline)
+                .await
+            {
+                Ok(selected) => (selected.topics, true),
+                Err(SessionError::Kafka(error)) if is_temporary(&error) => return Ok(false),
+                Err(error) => return Err(error.into()),
+            }
+        }
         AssignmentMode::Subscribed => (spec.topics, true),
         // The other partitions may be of no interest to the group.
         AssignmentMode::Assigned { partitions, .. } => {
             (partitions.topics().keys().cloned().collect(), false)
         }
     };
-    // A selector leaves a deleted topic out by itself. Otherwise the job would never end.
-    let follows_topics = spec.options.selector.is_some();
     let request = LagRequest {
         group: spec.group_id,
         topics,
         positions: session.positions,
         counts_uncommitted,
     };
-    let caller = here.call.caller();
     let admin = Admin {
         kafka: &here.node.kafka,
         identity: caller.kafka_identity(),
@@ -55,9 +67,16 @@ async fn is_caught_up(here: &Here<'_, ToSession>) -> Result<bool, Problem> {
     };
     match here.node.guarded.group_lag(caller, &admin, request).await {
         Ok(lag) => Ok(lag == 0),
-        // The next poll asks again.
-        Err(Error::KafkaTimeout | Error::KafkaUnavailable(_) | Error::LimitReached(_)) => Ok(false),
+        Err(error) if is_temporary(&error) => Ok(false),
         Err(Error::TopicNotFound(_)) if follows_topics => Ok(false),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns whether the next poll can ask again.
+fn is_temporary(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::KafkaTimeout | Error::KafkaUnavailable(_) | Error::LimitReached(_)
+    )
 }

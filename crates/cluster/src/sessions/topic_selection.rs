@@ -17,7 +17,7 @@ use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error, Kafka};
 use sluice_raft::SessionView;
 use sluice_runtime::Deadline;
-use sluice_types::{AssignmentMode, KafkaIdentity, SessionSpec, TopicName, TopicSelector};
+use sluice_types::{AssignmentMode, GroupId, KafkaIdentity, SessionSpec, TopicName, TopicSelector};
 use tokio::time::Instant;
 
 use super::core::Core;
@@ -242,6 +242,37 @@ impl Ownership {
             return Err(SessionError::TooManyTopics(spec.topics.len()));
         }
         with_filter(spec, caller)
+    }
+
+    /// Returns the topics that the patterns of a group's sessions match now, among those that the caller
+    /// may read. Without a session, the last one counts.
+    ///
+    /// # Errors
+    /// Those of [`Kafka::list_topics`](sluice_kafka::Kafka::list_topics).
+    pub async fn topics_matched_by_group(
+        &self,
+        group: &GroupId,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<BTreeSet<TopicName>, Error> {
+        let core = &self.core;
+        let sessions = core.registry.list(Some(group), None, usize::MAX);
+        let former = core.registry.former_subscriptions(group, core.clock.now());
+        let last = former.last().filter(|_| sessions.is_empty());
+        let of_sessions = sessions
+            .iter()
+            .filter_map(|it| it.spec.options.selector.as_ref());
+        let mut selectors = Vec::from_iter(last.map(|it| &it.selector));
+        selectors.extend(of_sessions);
+        selectors.dedup();
+        let mut lookup = TopicLookup::new(&core.host.kafka, caller.kafka_identity());
+        let mut topics = BTreeSet::new();
+        for selector in selectors {
+            if let TopicSelector::Pattern(_) = selector {
+                topics.extend(lookup.select(selector, &[], caller, deadline).await?.0);
+            }
+        }
+        Ok(topics)
     }
 
     /// Keeps the topics of this node's sessions in line with their selectors, until the node stops.

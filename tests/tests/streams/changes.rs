@@ -1,11 +1,11 @@
 //! Tests streams whose topic changes, or whose Kafka is away.
 
 use kacrab_protocol::generated::MetadataResponseData;
-use serde_json::json;
+use serde_json::{Value, json};
 use sluice_tests::kafka::RewritingProxy;
-use sluice_tests::{EventReader, TestNode, TestTopic};
+use sluice_tests::{EventReader, TestNode, TestTopic, eventually};
 
-use super::{export, next, number, open, request, values};
+use super::{DEADLINE, export, next, number, open, request, values};
 
 #[tokio::test]
 async fn removed_records_are_reported_as_a_gap() {
@@ -141,4 +141,40 @@ async fn an_error_that_is_worth_a_retry_is_an_event_for_browsers() {
     assert_eq!(problem.data["code"], "kafka_unavailable");
     let lines = client.send(request().header("accept", "application/x-ndjson"));
     lines.await.expect_problem(503, "kafka_unavailable");
+}
+
+#[tokio::test]
+async fn an_export_that_a_stopping_node_cannot_complete_is_aborted() {
+    let topic = TestTopic::create(1).await;
+    // The buffers of the connection cannot hold this.
+    let filling = topic.kafka().fill(topic.name(), 400, 100_000);
+    filling.await.unwrap();
+    let node = TestNode::builder().kafka(topic.kafka()).start().await;
+    let begin = async |query: &str| {
+        let exporting = request(&node.client(), topic.name(), query);
+        exporting
+            .header("accept", "application/x-ndjson")
+            .send()
+            .await
+    };
+    let mut response = begin("from=earliest&until=end").await.unwrap();
+    node.sigterm();
+    eventually(DEADLINE, "the node ends its streams", async || {
+        !begin("until=end").await.is_ok_and(|it| it.status() == 200)
+    })
+    .await;
+    let mut received = Vec::new();
+    while let Some(chunk) = response.chunk().await.transpose() {
+        let Ok(chunk) = chunk else {
+            let last_line = received.trim_ascii().rsplit(|byte| *byte == b'\n').next();
+            let last: Value = serde_json::from_slice(last_line.unwrap()).unwrap();
+            assert_eq!(last["reason"], "shutting_down");
+            return;
+        };
+        received.extend(chunk);
+    }
+    panic!(
+        "the response has ended normally after {} bytes",
+        received.len()
+    );
 }

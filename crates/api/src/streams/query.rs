@@ -68,6 +68,10 @@ impl Input for StreamRequest {
         }))
     }
 
+    fn has_end(&self) -> bool {
+        self.0.stops_at_end
+    }
+
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights::reading(&self.0.selection.topics, &self.0.filter)
     }

@@ -21,6 +21,7 @@ operation! {
     /// Other events have a name: `position` (only the cursor is new), `gap` (Kafka no longer has
     /// some records), `recreated` (the topic was created again), `end` and `problem`. With
     /// Server-Sent Events, an error that is worth a retry has status 200 and the event `problem`.
+    /// With NDJSON and `until=end`, a response that cannot be completed is aborted after its last event.
     STREAM: GET "/api/topics/{topic}/stream" => serve_stream(open),
     access: PrincipalsOrTicket,
     effect: Read,

@@ -1,12 +1,11 @@
 //! Passes the events of a stream to its connection.
 
-use std::convert::Infallible;
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use std::{fmt, io};
 
 use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
@@ -32,6 +31,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Why a stream has ended if its connection was closed.
 pub(super) const CLOSED: &str = "closed";
+
+/// Why it has ended if its source has.
+const COMPLETE: &str = "complete";
 
 /// A guard that counts a stream while it is open, and records its end.
 pub(super) struct OpenStream {
@@ -110,6 +112,8 @@ pub(crate) struct EventBody {
     cutoff: Option<Cutoff>,
     sending: Option<SendState>,
     stream: OpenStream,
+    /// Whether clients such as curl take the end of the response to mean that they have all records.
+    is_file: bool,
 }
 
 impl EventBody {
@@ -120,6 +124,7 @@ impl EventBody {
         end: LocalBoxFuture<'static, Problem>,
         cutoff: Option<Cutoff>,
         stream: OpenStream,
+        is_file: bool,
     ) -> Self {
         Self {
             framing,
@@ -130,6 +135,7 @@ impl EventBody {
             cutoff,
             sending: None,
             stream,
+            is_file,
         }
     }
 
@@ -138,6 +144,19 @@ impl EventBody {
             sending.set_cutoff(cutoff);
         }
         self.sending = sending;
+    }
+
+    /// Ends the response. An error closes the connection without the last chunk, and discards what the
+    /// HTTP server has buffered.
+    fn poll_end(&self) -> Poll<Option<io::Result<Bytes>>> {
+        let reason = self.stream.end_reason;
+        if !self.is_file || reason == COMPLETE {
+            return Poll::Ready(None);
+        }
+        if let Some(sending) = &self.sending {
+            ready!(sending.poll_sent());
+        }
+        Poll::Ready(Some(Err(io::Error::other(reason))))
     }
 
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Events>> {
@@ -157,7 +176,7 @@ impl EventBody {
         let mut last = Events::new(self.framing);
         self.stream.end_reason = match next {
             Some(Ok(events)) => return Poll::Ready(Some(events)),
-            None => "complete",
+            None => COMPLETE,
             Some(Err(problem)) => {
                 let code = problem.code.info().code;
                 if problem.code == Code::ShuttingDown {
@@ -175,16 +194,13 @@ impl EventBody {
 }
 
 impl MessageBody for EventBody {
-    type Error = Infallible;
+    type Error = io::Error;
 
     fn size(&self) -> BodySize {
         BodySize::Stream
     }
 
-    fn poll_next(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Infallible>>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         let this = self.get_mut();
         loop {
             if let Some(chunk) = this.current.take_chunk() {
@@ -195,7 +211,7 @@ impl MessageBody for EventBody {
             }
             match this.poll_events(cx) {
                 Poll::Ready(Some(events)) => this.current = events,
-                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Ready(None) => return this.poll_end(),
                 Poll::Pending => break,
             }
             this.stream.count(&this.current);

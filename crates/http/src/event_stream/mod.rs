@@ -243,6 +243,7 @@ where
         .streams
         .take_permit(request.caller().sharing_principal())?;
     let StreamStart(first, framing) = StreamStart::new(request.headers());
+    let is_file = framing == Framing::Ndjson && input.has_end();
     let is_head = request.method() == "HEAD";
     let audited = state.access.audit.is_on();
     let operation = audited.then(|| Box::new(request.end_of_stream()));
@@ -280,5 +281,6 @@ where
     let stream = OpenStream::new(state, caller, permit, operation, listed);
     let source = source.boxed_local();
     let end = end.boxed_local();
-    Ok(reply.with_events(EventBody::new(framing, first, source, end, cutoff, stream)))
+    let body = EventBody::new(framing, first, source, end, cutoff, stream, is_file);
+    Ok(reply.with_events(body))
 }

@@ -38,6 +38,11 @@ pub trait Input: Sized {
     fn work(&self) -> Work {
         Work::New
     }
+
+    /// Returns whether the response is a stream that ends by itself.
+    fn has_end(&self) -> bool {
+        false
+    }
 }
 
 /// The input of a request that has no parameters.

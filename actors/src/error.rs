@@ -25,6 +25,9 @@ pub enum SessionError {
     /// The cursor is damaged, or it belongs to another session.
     #[error("the cursor {0}")]
     InvalidCursor(&'static str),
+    /// A commit of the delivered records has come before any poll of this owner.
+    #[error("the owner that has delivered the records was lost")]
+    DeliveryUnknown,
     /// A pattern selects more topics than a session can have.
     #[error("the pattern selects {0} topics")]
     TooManyTopics(usize),

@@ -242,6 +242,33 @@ async fn records_of_a_response_that_was_not_committed_come_again_after_a_panic()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_commit_of_what_a_lost_owner_has_delivered_is_refused() {
+    let fixture = PanicTestNode::start(1).await;
+    let client = &fixture.client;
+    fixture.kafka.fill(&fixture.topic, 1, 0).await.unwrap();
+    let id = fixture.subscribe(&fixture.group).await;
+    let poll = async || {
+        client
+            .consume(&id, json!({}))
+            .await
+            .expect(200)
+            .records()
+            .len()
+    };
+    assert_eq!(poll().await, 1);
+    fixture.make_session_panic(&id).await;
+    let refused = client.commit(&id, ()).await;
+    refused.expect_problem(409, "partition_not_assigned");
+
+    assert_eq!(poll().await, 1);
+    client.commit(&id, ()).await.expect(200);
+    fixture.make_session_panic(&id).await;
+    // Nothing is left that the client could have received.
+    client.commit(&id, ()).await.expect(200);
+    fixture.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_panics_can_be_deleted_and_leaves_its_group() {
     let fixture = PanicTestNode::start(1).await;
     let id = fixture.subscribe(&fixture.group).await;

@@ -216,10 +216,11 @@ impl SessionActor {
         let setup = Setup::new(env, &request);
         let handover = request.metadata.pending_handover.as_ref();
         let idle_time = handover.map_or(Duration::ZERO, |handover| handover.idle_time);
+        let is_handover = handover.is_some();
         let mut member = setup.create_member(request.metadata);
         let mut partition_check = PartitionCheck::default();
         if request.is_takeover {
-            member.state.note_earlier_owner();
+            member.state.note_earlier_owner(is_handover);
             partition_check.begin();
         }
         let env = &setup.env;

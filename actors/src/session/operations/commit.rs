@@ -100,6 +100,9 @@ pub(in crate::session) fn start(
     member: &mut Member,
     commit: ClientCommit,
 ) -> Option<OpFuture> {
+    if matches!(commit.what, Commit::Delivered) && member.state.is_delivery_unknown() {
+        return Some(confirm_if_at_end(setup, member, commit));
+    }
     let Selection {
         offsets,
         not_assigned,
@@ -141,6 +144,34 @@ pub(in crate::session) fn start(
             log_ends,
         })
     }))
+}
+
+/// Responds to a commit of records that a lost owner has delivered. It can be confirmed only if there is
+/// nothing to commit, because every partition starts at the end of its log.
+fn confirm_if_at_end(setup: &Setup, member: &Member, commit: ClientCommit) -> OpFuture {
+    let states = member.state.partition_states().iter();
+    let starts: Offsets = states
+        .map(|it| (it.topic_partition.clone(), it.position()))
+        .collect();
+    let connection = member.connection().cloned();
+    let blocking = setup.env.kafka.blocking.clone();
+    let generation = member.state.generation();
+    let wait = REQUEST_TIMEOUT.min(commit.reply.deadline.remaining() / 2);
+    Box::pin(async move {
+        let is_at_end = move || {
+            let logs = connection.and_then(|it| it.bounds(&starts.partitions(), wait).ok());
+            logs.is_some_and(|logs| logs.map(|_, log| log.end) == starts)
+        };
+        commit.finish(match timeout(wait, blocking.run(is_at_end)).await {
+            Ok(Ok(true)) => Ok(Committed {
+                offsets: Offsets::new(),
+                not_assigned: Partitions::new(),
+                generation,
+            }),
+            _ => Err(SessionError::DeliveryUnknown),
+        });
+        Outcome::Unchanged
+    })
 }
 
 impl Attempt {

@@ -231,7 +231,7 @@ codes! {
         }
         // Not `Refused`: the session may have lost its partitions since an earlier attempt.
         PartitionNotAssigned = "partition_not_assigned", 409, "Partition not assigned", Client, No {
-            cause: "The session does not hold the `partitions` of a seek or commit, or the offsets may be from before the group's offsets were reset or the topic was created again. Nothing changed.",
+            cause: "The session does not hold the `partitions` of a seek or commit, or the offsets may be from before the group's offsets were reset or the topic was created again. Or a commit has no body, and the session has lost its node since the last poll. Nothing changed.",
             action: "For a commit, ignore this: the group continues at the last committed offset. For a seek, check the assignment.",
         }
         OffsetOutOfRange = "offset_out_of_range", 409, "Offset out of range", Client, Refused {

@@ -162,6 +162,7 @@ async fn commit_held(here: &Here<'_, ToInstance>, what: Commit) -> Result<Offset
             let detail = "At least one offset was not committed, because it may be from before the group's offsets were reset or the topic was created again. Poll again, and commit the records that you get then.";
             Err(illegal_state(detail).numbered(REFUSED))
         }
+        Err(error @ SessionError::DeliveryUnknown) => Err(Problem::from(error).numbered(REFUSED)),
         Err(error) => Err(error.into()),
     }
 }

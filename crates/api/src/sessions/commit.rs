@@ -17,7 +17,8 @@ operation! {
     /// move the position forward after a failover or a rebalance. To skip records, seek.
     ///
     /// Partitions that the session has lost, or whose topic was deleted, are not committed. If that is so
-    /// for all partitions of `offsets` or `cursor`, the response is 409 `partition_not_assigned`.
+    /// for all partitions of `offsets` or `cursor`, the response is 409 `partition_not_assigned`. So it is
+    /// without a body if the session has lost its node since the last poll.
     COMMIT: POST "/api/consumers/{id}/commit" => serve_routed(commit),
     call: CommitOffsets,
     audit: Commit,

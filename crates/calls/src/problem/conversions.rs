@@ -178,6 +178,10 @@ impl From<SessionError> for Problem {
             SessionError::InvalidCursor(fault) => {
                 invalid_field("after", format!("has a cursor that {fault}"))
             }
+            SessionError::DeliveryUnknown => Self::new(
+                Code::PartitionNotAssigned,
+                "Nothing was committed, because the session has lost its node, and no longer knows what it has delivered. Poll again, and uncommitted records come again. A commit with a cursor or with offsets is not affected.",
+            ),
             SessionError::TooManyTopics(count) => invalid_field(
                 "topic_pattern",
                 format!(

@@ -341,6 +341,7 @@ impl SubscriptionState {
         self.in_flight = None;
         self.uses_cursors = false;
         self.is_streamed = false;
+        self.has_lost_owner = false;
         let mut seek_to = Offsets::new();
         for partition in &mut self.partition_states {
             partition.is_rewinding |= !partition.start_uncommitted;

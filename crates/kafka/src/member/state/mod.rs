@@ -49,6 +49,8 @@ pub struct SubscriptionState {
     last_response_number: u64,
     /// Whether the session may have delivered records, under this owner or an earlier one.
     may_have_delivered: bool,
+    /// Whether the client's last response may be from an owner that was lost.
+    has_lost_owner: bool,
     in_flight: Option<InFlightResponse>,
     /// Whether the client sent a cursor when it last asked for more records.
     uses_cursors: bool,
@@ -76,6 +78,7 @@ impl SubscriptionState {
             last_index: AtomicUsize::new(0),
             last_response_number: 0,
             may_have_delivered: false,
+            has_lost_owner: false,
             in_flight: None,
             uses_cursors: false,
             is_streamed: false,
@@ -85,8 +88,16 @@ impl SubscriptionState {
 
     /// Notes that the session was open before, so that its client may commit records that this owner
     /// has not delivered. Must precede the first assignment.
-    pub fn note_earlier_owner(&mut self) {
+    pub fn note_earlier_owner(&mut self, has_handed_over: bool) {
         self.may_have_delivered = true;
+        self.has_lost_owner = !has_handed_over;
+    }
+
+    /// Returns whether it is not known which records the client has: its owner was lost, and it has
+    /// not polled, sought or subscribed since.
+    pub fn is_delivery_unknown(&self) -> bool {
+        let mut partitions = self.partition_states.iter();
+        self.has_lost_owner && partitions.all(|partition| partition.delivered.is_none())
     }
 
     pub(crate) fn topic_names(&self) -> impl Iterator<Item = &TopicName> {

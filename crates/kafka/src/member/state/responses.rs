@@ -26,6 +26,7 @@ impl SubscriptionState {
     pub fn begin_delivery(&mut self) -> u64 {
         self.last_response_number += 1;
         self.may_have_delivered = true;
+        self.has_lost_owner = false;
         self.forget_response_records();
         let positions = self
             .partition_states

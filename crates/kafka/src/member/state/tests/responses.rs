@@ -51,7 +51,7 @@ fn records_committed_from_a_response_in_flight_are_not_read_again() {
 /// Creates a session that has just been taken over, at offset 10 of partition 0.
 fn taken_over() -> SubscriptionState {
     let mut state = state();
-    state.note_earlier_owner();
+    state.note_earlier_owner(false);
     state.assign(&offsets(&[(0, 10)]), 3, true);
     state
 }

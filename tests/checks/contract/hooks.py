@@ -105,6 +105,8 @@ def before_call(context, case, kwargs):
         kwargs["hooks"] = {"response": close_stream}
         if case.query and case.query.get("after"):
             case.query.pop("after")
+    if case.path.endswith("/ingest") and case.method.upper() == "GET":
+        case.query = {**(case.query or {}), "allow_get": "true"}
     # A schema needs its format, and a cursor cannot be invented. A description cannot
     # express this, and such a request would be refused whatever else it contains.
     for part in ("key", "value"):

@@ -241,9 +241,11 @@ async fn a_body_can_have_more_records_and_headers_than_a_produce_request() {
 async fn senders_can_check_the_url_and_nothing_is_written() {
     let (kafka, client, topic) = shared_topic(1).await;
     let path = format!("/api/topics/{topic}/ingest?key=a");
-    for method in [Method::HEAD, Method::GET] {
-        client.call(method, &path, ()).await.expect(200);
-    }
+    client.call(Method::HEAD, &path, ()).await.expect(200);
+    let without_body = client.call(Method::GET, &path, ()).await;
+    without_body.expect_problem(405, "method_not_allowed");
+    let path = format!("{path}&allow_get=true");
+    client.call(Method::GET, &path, ()).await.expect(200);
     let with_body = client.call(Method::GET, &path, json!({"a": 1})).await;
     with_body.expect_problem(422, "invalid_field");
     let redirected = client.request(Method::GET, &path);
@@ -264,7 +266,7 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
 
     let slack = [("x-slack-signature", "v0=00")];
     let challenge = r#"{"token":"t","challenge":"Validation: a+b","type":"url_verification"}"#;
-    let graph = "key_pointer=/id&validationToken=Validation%3a+a%2bb";
+    let graph = "key_pointer=/id&allow_get=true&validationToken=Validation%3a+a%2bb";
     for (query, headers, body) in [("", &slack[..], challenge), (graph, &[][..], "")] {
         let echoed = ingest(&client, &topic, query, headers, body)
             .await
@@ -281,7 +283,8 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
     event.expect(200);
     let command = ingest(&client, &topic, "", &slack, "command=%2Forder").await;
     assert_eq!(command.expect(200).text, "");
-    let meta = format!("{path}&hub.mode=subscribe&hub.verify_token=t&hub.challenge=");
+    let meta =
+        format!("/api/topics/{topic}/ingest?hub.mode=subscribe&hub.verify_token=t&hub.challenge=");
     let echoed = client
         .call(Method::GET, &format!("{meta}1158201444"), ())
         .await;

@@ -1,5 +1,6 @@
 //! Responds to the requests with which senders check a URL before they use it. None writes a record.
 
+use actix_web::http::Method;
 use actix_web::http::header::{
     CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING,
     X_CONTENT_TYPE_OPTIONS,
@@ -20,9 +21,10 @@ const MAX_CHALLENGE_BYTES: usize = 1024;
 operation! {
     /// Confirms the URL to a sender that checks it with `GET` or `HEAD`.
     ///
-    /// It needs no credential, and does not say whether the topic exists. The query is ignored,
-    /// except that Meta's `hub.challenge` is returned as text. A `GET` with a body or with `Referer` gets
-    /// 422, because it was probably a `POST` before a redirect.
+    /// It needs no credential, and does not say whether the topic exists. Meta's `hub.challenge` in the
+    /// query is returned as text. Any other `GET` gets 405 unless the query has `allow_get=true`, because
+    /// a sender that follows a 301 or 302 repeats its `POST` like this, and nothing is stored. With a body
+    /// or with `Referer`, it gets 422. The rest of the query is ignored.
     CHECK: GET "/api/topics/{topic}/ingest" => serve_here(confirm),
     access: Public,
     response_type: Other,
@@ -50,7 +52,11 @@ operation! {
     }
 }
 
-struct Check(Option<Challenge>);
+struct Check {
+    challenge: Option<Challenge>,
+    /// Whether the URL says that its sender checks it with a plain `GET`.
+    allows_get: bool,
+}
 
 impl Input for Check {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -62,10 +68,18 @@ impl Input for Check {
             // Its sender would take 200 to mean that the body is stored.
             errors.add("body", "must be sent with POST");
         }
-        let mut parameters = form_urlencoded::parse(query.as_bytes());
-        let challenge = parameters.find(|(name, _)| name == "hub.challenge");
-        let challenge = challenge.map(|(_, text)| Challenge::new("hub.challenge", text.into()));
-        Ok(errors.into_result(Some(Self(challenge.transpose()?)))?)
+        let parameter = |wanted: &str| {
+            let mut parameters = form_urlencoded::parse(query.as_bytes());
+            let found = parameters.find(|(name, _)| name == wanted);
+            found.map(|(_, text)| text.into_owned())
+        };
+        let challenge =
+            parameter("hub.challenge").map(|text| Challenge::new("hub.challenge", text));
+        let check = Self {
+            challenge: challenge.transpose()?,
+            allows_get: parameter("allow_get").is_some_and(|it| it == "true"),
+        };
+        Ok(errors.into_result(Some(check))?)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -74,7 +88,12 @@ impl Input for Check {
 }
 
 async fn confirm(request: &RequestContext, check: Check) -> Result<Reply, Problem> {
-    let reply = check.0.map(Challenge::echo).unwrap_or_default();
+    if request.method() == Method::GET && check.challenge.is_none() && !check.allows_get {
+        let detail = "Records must be sent with POST. If this GET follows a redirect, give the sender the final URL. If the sender checks its URL like this, add allow_get=true to the query.";
+        let problem = Problem::new(Code::MethodNotAllowed, detail);
+        return Ok(Reply::problem(&problem, &Dialect::SLUICE).allow("POST, HEAD, OPTIONS"));
+    }
+    let reply = check.challenge.map(Challenge::echo).unwrap_or_default();
     let reply = reply.allow("POST, GET, HEAD, OPTIONS");
     Ok(match request.headers().get(REQUEST_ORIGIN) {
         Some(origin) => reply

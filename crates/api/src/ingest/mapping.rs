@@ -54,6 +54,9 @@ pub(super) struct IngestQuery {
     #[deserr(rename = "validationToken")]
     #[schema(rename = "validationToken")]
     validation_token: Option<Text<1024>>,
+    /// Whether a `GET` of this URL gets 200, for a sender that checks it that way. It has no effect on a `POST`
+    #[allow(dead_code, reason = "it is part of the sender's only URL")]
+    allow_get: Option<Flag>,
 }
 
 /// The parameters that can be repeated.

@@ -250,6 +250,9 @@ pub(super) async fn call_of(
         .replace("{group}", &group)
         .replace("{replay}", "r")
         .replace("{writer}", "w");
+    if path.ends_with("/ingest") && method == "GET" {
+        path.push_str("?allow_get=true");
+    }
     if path.ends_with("{queue}/messages") {
         path.push_str("?state=waiting");
     }

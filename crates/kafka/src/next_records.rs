@@ -37,7 +37,7 @@ pub struct LogPosition {
 pub struct NextRecord {
     /// It follows any transaction markers, and batches that compaction has removed.
     pub offset: Offset,
-    /// The latest timestamp in its batch. `None` if the search has ended at `offset` without a record.
+    /// Exact for the first and the last record of a batch, and otherwise an estimate. `None` if the search has ended at `offset` without a record.
     pub timestamp: Option<Timestamp>,
 }
 
@@ -226,9 +226,10 @@ fn find_next_record(mut batches: &[u8], from: Offset) -> Option<NextRecord> {
     let mut searched_to = None;
     while let Some(header) = BatchHeader::parse(batches) {
         if header.has_records && header.end > from {
+            let offset = header.first.max(from);
             return Some(NextRecord {
-                offset: header.first.max(from),
-                timestamp: Some(header.max_timestamp),
+                offset,
+                timestamp: Some(header.timestamp_at(offset)),
             });
         }
         searched_to = Some(header.end.max(from));
@@ -246,9 +247,8 @@ struct BatchHeader {
     end: Offset,
     /// The bytes of the whole batch.
     size: usize,
-    /// A batch is appended at once, so this is closest to the arrival of each of its records. With
-    /// `LogAppendTime`, it is the only timestamp that the broker sets.
-    max_timestamp: Timestamp,
+    first_timestamp: i64,
+    max_timestamp: i64,
     /// `false` for a transaction marker, and for a batch that compaction has emptied.
     has_records: bool,
 }
@@ -258,7 +258,19 @@ impl BatchHeader {
     /// The bytes up to the end of the field `batchLength`, which does not count them.
     const PREFIX_SIZE: usize = 12;
     const MAGIC: u8 = 2;
+    /// The broker has set `maxTimestamp`, which applies to all records.
+    const HAS_LOG_APPEND_TIME: u16 = 1 << 3;
     const IS_CONTROL_BATCH: u16 = 1 << 5;
+    /// Compaction has replaced `baseTimestamp` (KIP-534).
+    const HAS_DELETE_HORIZON: u16 = 1 << 6;
+
+    /// Takes the records to be evenly spread over the time of the batch, because they may be compressed.
+    fn timestamp_at(&self, offset: Offset) -> Timestamp {
+        let span = i128::from(self.max_timestamp) - i128::from(self.first_timestamp);
+        let steps = i128::from(self.end.get() - 1 - self.first.get()).max(1);
+        let passed = span * i128::from(offset.get() - self.first.get()) / steps;
+        Timestamp::from_millis((i128::from(self.first_timestamp) + passed) as i64)
+    }
 
     fn parse(batches: &[u8]) -> Option<Self> {
         let mut header = batches.get(..Self::SIZE)?;
@@ -271,16 +283,23 @@ impl BatchHeader {
         header.advance(4); // crc
         let attributes = header.get_u16();
         let last_offset_delta = header.get_i32();
-        header.advance(8); // baseTimestamp
+        let base_timestamp = header.get_i64();
         let max_timestamp = header.get_i64();
         header.advance(14); // producerId, producerEpoch, baseSequence
         let record_count = header.get_i32();
         let end = first.checked_add(i64::from(last_offset_delta) + 1)?;
+        let has_first_timestamp = base_timestamp >= 0
+            && attributes & (Self::HAS_LOG_APPEND_TIME | Self::HAS_DELETE_HORIZON) == 0;
         Some(Self {
             first: Offset::new(first).ok()?,
             end: Offset::new(end).ok()?,
             size: Self::PREFIX_SIZE + length as usize,
-            max_timestamp: Timestamp::from_millis(max_timestamp),
+            first_timestamp: if has_first_timestamp {
+                base_timestamp
+            } else {
+                max_timestamp
+            },
+            max_timestamp,
             has_records: attributes & Self::IS_CONTROL_BATCH == 0 && record_count > 0,
         })
     }
@@ -299,7 +318,7 @@ mod tests {
     use crate::mock_broker::{TOPIC, mock_broker};
     use crate::{Config, Kafka, NoKafkaUsers};
 
-    /// Returns a batch whose timestamp is 1,000 times its first offset.
+    /// Returns a batch whose timestamps are 1,000 times their offsets.
     fn batch(offsets: Range<i64>, attributes: u16, record_count: i32) -> Vec<u8> {
         let mut batch = Vec::new();
         batch.put_i64(offsets.start);
@@ -309,8 +328,8 @@ mod tests {
         batch.put_bytes(0, 4);
         batch.put_u16(attributes);
         batch.put_i32((offsets.end - offsets.start - 1) as i32);
-        batch.put_bytes(0, 8);
         batch.put_i64(1_000 * offsets.start);
+        batch.put_i64(1_000 * (offsets.end - 1));
         batch.put_bytes(0, 14);
         batch.put_i32(record_count);
         batch.put_bytes(0xff, 100);
@@ -326,7 +345,9 @@ mod tests {
         let marker = batch(5..6, BatchHeader::IS_CONTROL_BATCH, 1);
         let emptied = batch(6..8, 0, 0);
         let records = batch(20..30, 0, 10);
-        assert_eq!(find(&records, 25), Some((25, Some(20_000))));
+        assert_eq!(find(&records, 25), Some((25, Some(25_000))));
+        let appended = batch(20..30, BatchHeader::HAS_LOG_APPEND_TIME, 10);
+        assert_eq!(find(&appended, 25), Some((25, Some(29_000))));
         let cut_off = [&marker, &emptied, &records[..BatchHeader::SIZE]].concat();
         assert_eq!(find(&cut_off, 5), Some((20, Some(20_000))));
         assert_eq!(find(&marker, 5), Some((6, None)));

@@ -17,10 +17,13 @@ with_selector! {
 
 /// A page of dead letters.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "complete": true, "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
 pub struct DeadLetterPage {
     pub dead_letters: Vec<ListedDeadLetter>,
-    /// Send it as `after` to continue; `null` if the search is complete.
+    /// False if selected dead letters may be missing: there is a `next`, or some keys cannot be decoded,
+    /// so that only `key_base64` selects them.
+    pub complete: bool,
+    /// Send it as `after` to continue; `null` at the end of the search.
     #[schema(required)]
     pub next: Option<String>,
     pub searched: Searched,
@@ -52,7 +55,7 @@ pub struct ListedDeadLetter {
 
 /// The number of dead letters with each reason.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
+#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "complete": true, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
 pub struct DeadLetterReasons {
     /// The most frequent first.
     pub reasons: Vec<ReasonCount>,
@@ -61,7 +64,10 @@ pub struct DeadLetterReasons {
     /// When the newest of all was written, in milliseconds since 1970-01-01 UTC; `null` if there is none.
     #[schema(required)]
     pub last_at: Option<i64>,
-    /// Send it as `after` to continue; `null` if the search is complete.
+    /// False if selected dead letters may be missing: there is a `next`, or some keys cannot be decoded,
+    /// so that only `key_base64` selects them.
+    pub complete: bool,
+    /// Send it as `after` to continue; `null` at the end of the search.
     #[schema(required)]
     pub next: Option<String>,
     pub searched: Searched,

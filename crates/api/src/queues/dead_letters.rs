@@ -84,6 +84,7 @@ async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem
     });
     Reply::json(&DeadLetterPage {
         dead_letters: dead_letters.collect(),
+        complete: page.is_complete,
         next: page.next.map(|cursor| cursor.to_string()),
         searched: page.searched,
     })
@@ -116,6 +117,7 @@ async fn count(request: &RequestContext, search: Search) -> Result<Reply, Proble
         reasons: counts.reasons.items,
         other: counts.other,
         last_at: counts.last_at,
+        complete: counts.reasons.is_complete,
         next: counts.reasons.next.map(|cursor| cursor.to_string()),
         searched: counts.reasons.searched,
     })

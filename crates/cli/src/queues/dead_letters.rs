@@ -172,7 +172,7 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
         };
     }
     queue.client.print(&output, &text);
-    Ok(())
+    check_complete(page.complete || page.next.is_some())
 }
 
 /// Returns the `dead_before` of an action that asks first. Dead letters that arrive during the question are

@@ -105,7 +105,7 @@ export function DeadLetters({ queue, query }) {
     <${Filters} queue=${queue} query=${query} />
     <${Reasons} queue=${queue} filter=${filter} chosen=${kind} />
     ${
-      (letters.length > 0 || search.data?.next || search.error || kind || after) &&
+      (letters.length > 0 || search.data?.next || search.data?.isIncomplete || search.error || kind || after) &&
       html`
         <${Card} title=${kind ?? 'Newest first'} aside=${allReasons}>
           <${Table} source=${search} rows=${letters} rowKey=${it => `${it.partition}/${it.offset}`}

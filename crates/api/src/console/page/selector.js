@@ -71,7 +71,7 @@ export function useSearch(path, query, field, interval) {
 export function SearchPager({ search: { data, path }, query }) {
   if (!data) return null;
   const searched = data.backTo != null && `Searched ${count(data.records, 'record')}, back to ${dateTime(data.backTo)}.`;
-  const end = data.isIncomplete ? 'Some records cannot be read right now, so messages may be missing.' : 'There are no more.';
+  const end = data.isIncomplete ? 'Some records or keys cannot be read, so messages may be missing.' : 'There are no more.';
   return html`
     <div class="pager">
       <span>${searched} ${data.next ? 'There may be more.' : end}</span>

@@ -277,6 +277,31 @@ impl Admin<'_> {
         .await
     }
 
+    /// Returns whether a group of any type has members, such as a Streams application (KIP-1071).
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub async fn has_members(&self, group: &GroupId) -> Result<bool, Error> {
+        let coordinator = self.coordinator_of(group).await?;
+        let group = group.clone();
+        let in_any_state = Request::flexible(LIST_GROUPS, 4).count(0);
+        self.call(Some(coordinator), in_any_state, move |it| {
+            let _throttle_time_ms = it.int32()?;
+            it.error()?.map_or(Ok(()), Err)?;
+            for _group in 0..it.count()? {
+                let id = it.text()?;
+                let _protocol_type = it.text()?;
+                let state = it.text()?;
+                it.skip_tagged_fields()?;
+                if id == group.as_str() {
+                    return Ok(!matches!(state.as_str(), "Empty" | "Dead"));
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
     /// Commits the offset -1 with this metadata, for a group without members. Consumers and lag tools
     /// take that for a partition without an offset.
     ///

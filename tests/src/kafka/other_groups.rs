@@ -21,6 +21,25 @@ impl TestKafka {
     /// # Errors
     /// If Kafka refuses.
     pub async fn create_streams_group(&self, group: &str, topic: &str) -> Result<(), Error> {
+        self.send_streams_heartbeats(group, topic, &JOIN_AND_LEAVE)
+            .await
+    }
+
+    /// Joins a group as a running Streams application that reads a topic.
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn join_streams_group(&self, group: &str, topic: &str) -> Result<(), Error> {
+        self.send_streams_heartbeats(group, topic, &JOIN_AND_LEAVE[..1])
+            .await
+    }
+
+    async fn send_streams_heartbeats(
+        &self,
+        group: &str,
+        topic: &str,
+        epochs: &[i32],
+    ) -> Result<(), Error> {
         let subtopology = Subtopology {
             subtopology_id: text("0"),
             source_topics: vec![text(topic)],
@@ -30,7 +49,7 @@ impl TestKafka {
             subtopologies: vec![subtopology],
             ..Topology::default()
         };
-        for member_epoch in JOIN_AND_LEAVE {
+        for &member_epoch in epochs {
             let request = StreamsGroupHeartbeatRequestData {
                 group_id: text(group),
                 member_id: text(MEMBER_ID),

@@ -87,6 +87,31 @@ async fn a_queue_cannot_take_the_name_of_a_streams_application_a_share_group_or_
 }
 
 #[tokio::test]
+async fn a_queue_starts_at_the_offsets_of_a_streams_application_only_after_it_has_stopped() {
+    let topic = TestTopic::create(1).await;
+    let kafka = topic.kafka();
+    let group = sluice_tests::unique("streams");
+    topic.write(0, 2).await;
+    kafka.commit(&group, topic.name(), [(0, 1)]).await.unwrap();
+    let queue = TestQueue::new(topic.client(), &[topic.name()]);
+    let start = json!({"start": {"group": group}});
+
+    kafka
+        .join_streams_group(&group, topic.name())
+        .await
+        .unwrap();
+    let refused = queue.configure(start.clone()).await;
+    refused.expect_problem(409, "group_has_members");
+
+    kafka
+        .create_streams_group(&group, topic.name())
+        .await
+        .unwrap();
+    queue.configure(start).await.expect(200);
+    queue.delete().await.expect(204);
+}
+
+#[tokio::test]
 async fn deleting_a_queue_leaves_the_offsets_of_a_group_that_has_become_somebody_elses() {
     let (topic, queue) = new_queue(1).await;
     topic.write(0, 1).await;

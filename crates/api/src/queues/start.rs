@@ -183,9 +183,15 @@ async fn offsets_of_group(
     };
     // Kafka does not list a manually assigned session as a member.
     let sessions = state.monitor.registry().list(Some(group), None, 1);
-    let has_members = described
-        .as_ref()
-        .is_some_and(|group| !group.members.is_empty());
+    let has_members = match &described {
+        Some(described) => !described.members.is_empty(),
+        None if state.kafka.config.has_embedded_broker => false,
+        // Kafka describes only consumer groups, but a Streams application commits too.
+        None => match admin.has_members(group).await {
+            Err(KafkaError::RequestUnsupported) => false,
+            listed => listed?,
+        },
+    };
     if has_members || !sessions.is_empty() {
         let detail = format!(
             "The group {group} still has members or sessions, which would process the same records as the queue: stop them, and send the request again."

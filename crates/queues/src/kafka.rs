@@ -126,6 +126,11 @@ impl KafkaStorage {
         };
         Ok(self.kafka_id.get_or_try_init(ask).await?)
     }
+
+    fn requires_schema(&self, topic: &TopicName) -> bool {
+        let schemas = self.clients.kafka.schemas.as_ref();
+        schemas.is_some_and(|schemas| schemas.is_required_for(topic))
+    }
 }
 
 #[async_trait]
@@ -239,6 +244,11 @@ impl Storage for KafkaStorage {
         match records.first() {
             None => return Vec::new(),
             Some(first) if first.to == progress => return self.clients.log.write(records).await,
+            // The operator may have listed the dead-letter topic after the queue was created.
+            Some(first) if first.to != copies && self.requires_schema(&first.to.topic) => {
+                let reason = "it requires its schema: give the queue another dead_letter_topic";
+                return vec![Err(KafkaError::TopicRefused(reason.to_owned())); records.len()];
+            }
             Some(_) => {}
         }
         let mut results = self.clients.records.write(records).await;

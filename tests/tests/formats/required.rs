@@ -1,11 +1,16 @@
 //! Tests topics that require their schema, on every route that writes.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::fault_proxy::FaultProxy;
-use sluice_tests::{ApiClient, ApiResult, TestKafka, TestQueue, TestSchemaRegistry, unique};
+use sluice_tests::{
+    ApiClient, ApiResult, TestKafka, TestNode, TestQueue, TestSchemaRegistry, TestTopic,
+    eventually, unique,
+};
 
 use super::avro::{encode_note, node, node_builder, note_schema, with_schema_id};
 use super::schemas::{create_topic, look_up, register_schema};
@@ -299,6 +304,45 @@ async fn dead_letters_cannot_go_to_a_topic_that_requires_its_schema() {
     assert_eq!(refused["errors"][0]["field"], "dead_letter_topic");
     queue.configure(json!({})).await.expect(200);
     queue.delete().await.expect(204);
+}
+
+#[tokio::test]
+async fn an_older_queue_writes_no_dead_letter_to_a_topic_that_now_requires_its_schema() {
+    const DEADLINE: Duration = Duration::from_secs(60);
+    let jobs = TestTopic::create(1).await;
+    let (topic, _) = notes_topic("strict").await;
+    let url = TestSchemaRegistry::shared().await.url();
+    let config = format!("[cluster]\ndata_dir = 'registry'\n[schema_registry]\nurl = '{url}'\n");
+    let node = TestNode::builder()
+        .kafka(jobs.kafka())
+        .config(&config)
+        .start()
+        .await;
+    let queue = TestQueue::new(&node.client(), &[jobs.name()]);
+    queue
+        .configure(json!({"dead_letter_topic": topic}))
+        .await
+        .expect(200);
+
+    node.sigterm();
+    node.wait_exit(DEADLINE).await.unwrap();
+    let strict = format!("{config}required_for_values = ['strict*']");
+    std::fs::write(node.folder().join("sluice.toml"), strict).unwrap();
+    node.restart().await.unwrap();
+    jobs.write(0, 1).await;
+    let received = queue.receive_count(1, json!({})).await;
+    queue.finish("reject", &received, json!({})).await;
+
+    eventually(DEADLINE, "the queue names the cause", async || {
+        queue
+            .describe()
+            .await
+            .expect(200)
+            .text
+            .contains("requires its schema")
+    })
+    .await;
+    assert!(stored_values(&topic).await.is_empty());
 }
 
 #[tokio::test]

@@ -481,6 +481,21 @@ async fn another_assignment_keeps_the_positions_in_the_partitions_that_stay() {
 }
 
 #[tokio::test]
+async fn an_assigned_partition_starts_at_a_commit_that_precedes_the_first_poll() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 5).await;
+    let settings = json!({"auto.commit.enable": false, "auto.offset.reset": "latest"});
+    let instance = Instance::create(topic.client(), settings).await;
+    let mut at = json!({"topic": topic.name(), "partition": 0});
+    let assigning = instance.post("/assignments", json!({"partitions": [at]}));
+    assigning.await.expect(204);
+    at["offset"] = json!(2);
+    let committing = instance.post("/offsets", json!({"partitions": [at]}));
+    committing.await.expect(200);
+    assert_eq!(instance.read(3).await[0]["offset"], 2);
+}
+
+#[tokio::test]
 async fn every_change_of_what_an_instance_reads_applies_the_filter_of_its_role() {
     let kafka = TestKafka::shared().await;
     let prefix = unique("filtered");

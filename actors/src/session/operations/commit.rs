@@ -192,6 +192,11 @@ impl Attempt {
             received = member.state.without_late(within_logs(received, log_ends));
         }
         skip_committed(member, polls, &received);
+        // The REST Proxy's consumer looks its start up only at its first poll.
+        if matches!(commit.what, Commit::Held(_) | Commit::Incremented(_)) {
+            let seek_to = member.state.start_at_committed(&result.committed);
+            member.read_again(seek_to);
+        }
         // A fatal error ends the whole session, when the actor next polls the Kafka consumer.
         match commit.attempts.decide(&self.partitions, &result, None) {
             // Each attempt sends all offsets, so the last one has the whole response.

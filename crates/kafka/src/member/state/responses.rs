@@ -174,6 +174,27 @@ impl SubscriptionState {
         seek_to
     }
 
+    /// Moves the start of manually assigned partitions back to the offsets that the client has committed,
+    /// unless it has read or sought there. Returns the offsets to which the Kafka consumer must seek.
+    pub fn start_at_committed(&mut self, committed: &Offsets) -> Offsets {
+        let mut seek_to = Offsets::new();
+        if !self.is_manual {
+            return seek_to;
+        }
+        for (at, &offset) in committed.iter() {
+            if let Some(partition) = self.partition_state_mut(&at)
+                && partition.delivered.is_none()
+                && partition.readable_position() == Some(partition.returned_position)
+                && offset < partition.position
+            {
+                partition.restart_at(offset);
+                partition.committed = Some(offset);
+                seek_to.insert(&at, offset);
+            }
+        }
+        seek_to
+    }
+
     fn roll_back(&mut self, partitions: impl Iterator<Item = TopicPartition>) -> Offsets {
         let mut seek_to = Offsets::new();
         for topic_partition in partitions {

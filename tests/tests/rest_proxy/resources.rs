@@ -175,7 +175,12 @@ async fn topics_are_created_and_deleted_only_if_that_is_allowed() {
         get(&client, &format!("/topics/{name}")).await["configs"]["retention.ms"],
         "86400001"
     );
-    expect_error(client.call(Method::POST, &topics, &body).await, 400, 40002);
+    let exists = client.call(Method::POST, &topics, &body).await.expect(400);
+    let message = format!("Topic '{name}' already exists.");
+    assert_eq!(
+        exists.json,
+        json!({"error_code": 40002, "message": message})
+    );
     client
         .call(Method::POST, "/api/topics", &own)
         .await

@@ -301,7 +301,8 @@ impl From<sluice_kafka::Error> for Problem {
             }
             Error::TopicExists(topic) => Self::new(
                 Code::TopicExists,
-                format!("The topic {topic} already exists, and was not changed."),
+                // These are Kafka's words, which `confluent … --if-not-exists` compares.
+                format!("Topic '{topic}' already exists."),
             ),
             Error::TopicRefused(reason) => Self::new(
                 Code::TopicRefused,

@@ -92,6 +92,9 @@ protocol_enum! {
         DescribeConfigs = 10 "DESCRIBE_CONFIGS",
         AlterConfigs = 11 "ALTER_CONFIGS",
         IdempotentWrite = 12 "IDEMPOTENT_WRITE",
+        CreateTokens = 13 "CREATE_TOKENS",
+        DescribeTokens = 14 "DESCRIBE_TOKENS",
+        TwoPhaseCommit = 15 "TWO_PHASE_COMMIT",
     }
 }
 

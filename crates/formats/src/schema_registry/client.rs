@@ -44,6 +44,8 @@ pub(super) struct SchemaRegistryClient {
     current: AtomicUsize,
     /// The id whose schema the registry has returned last, or 0.
     readable_id: AtomicU64,
+    /// The context that the URLs name, such as `.staging`. The default one is `.`.
+    context: String,
     timeout: Duration,
     metrics: SchemaRegistryMetrics,
 }
@@ -113,6 +115,7 @@ impl SchemaRegistryClient {
                 .map_err(|error| Error::Internal(format!("schema registry: {error}")))?,
             current: AtomicUsize::new(0),
             readable_id: AtomicU64::new(0),
+            context: context_of_url(config.urls.first().map_or("", String::as_str)),
             timeout: config.timeout,
             metrics,
         })
@@ -198,8 +201,11 @@ impl SchemaRegistryClient {
             SchemaId::Guid(guid) => {
                 let path = format!("schemas/guids/{guid}/ids");
                 let ids: Option<Vec<Value>> = if_found(self.send(Call::Get(&path)).await)?;
-                // Ids are unique only within a context, and "." is the default one.
-                let id = ids.iter().flatten().find(|id| id["context"] == ".");
+                // Ids are unique only within a context.
+                let id = ids
+                    .iter()
+                    .flatten()
+                    .find(|id| id["context"] == self.context);
                 id.and_then(|id| id["id"].as_u64())
             }
         };
@@ -476,6 +482,13 @@ fn if_found<T>(response: Result<T, SchemaError>) -> Result<Option<T>, SchemaErro
     }
 }
 
+/// Returns the context of a URL as the registry names it. A URL can also have `:.name:`, or only `name`.
+fn context_of_url(url: &str) -> String {
+    let (_, name) = url.rsplit_once("/contexts/").unwrap_or_default();
+    let name = name.trim_matches(['/', ':']);
+    format!(".{}", name.strip_prefix('.').unwrap_or(name))
+}
+
 fn path_segment(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED_CHARS).to_string()
 }
@@ -495,6 +508,21 @@ pub fn check_certificates(pem: &[u8]) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_url_names_the_context() {
+        for (path, context) in [
+            ("", "."),
+            ("/contexts/.staging/", ".staging"),
+            ("/contexts/:.a:", ".a"),
+            ("/contexts/a", ".a"),
+        ] {
+            assert_eq!(
+                context_of_url(&format!("https://registry:8081{path}")),
+                context
+            );
+        }
+    }
 
     #[test]
     fn a_subject_is_one_part_of_a_path() {

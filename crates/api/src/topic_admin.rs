@@ -161,8 +161,13 @@ impl<'a> TopicAdmin<'a> {
     /// Deletes the topic. If a queue uses it, that must be forced.
     pub(crate) async fn delete(&self, is_forced: bool) -> Result<(), Problem> {
         self.check_deletion(is_forced).await?;
+        let Admin {
+            kafka, identity, ..
+        } = &self.admin;
+        let mut ids = kafka.topic_ids(vec![self.topic.clone()], identity).await?;
+        let id = ids.remove(self.topic);
         self.admin.delete_topic(self.topic.clone()).await?;
-        self.confirm(async || self.admin.is_gone(self.topic).await)
+        self.confirm(async || self.admin.is_gone(self.topic, id).await)
             .await
     }
 
@@ -189,7 +194,7 @@ impl<'a> TopicAdmin<'a> {
     /// Waits until no broker lists a deleted topic of this name, whose log would take the first writes.
     async fn wait_for_predecessor(&self, settings: &TopicSettings) -> Result<(), KafkaError> {
         let is_gone = async || {
-            if self.admin.is_gone(self.topic).await? {
+            if self.admin.is_gone(self.topic, None).await? {
                 return Ok(true);
             }
             // Only the controller knows whether the topic is deleted. If not, this fails.

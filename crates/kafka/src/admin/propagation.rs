@@ -5,29 +5,36 @@
 //! Writes name their topic, not its id. So a topic is created only after no broker lists a predecessor:
 //! a leader that then lists it, and has its log, cannot have the old one.
 
+use std::ffi::CString;
 use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use sluice_types::{PartitionMap, Partitions, TopicName};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_types::{PartitionMap, Partitions, TopicId, TopicName};
 
 use super::changes::METADATA_DELAY;
 use super::{Admin, MetadataScope};
 use crate::Error;
-use crate::client::{code_to_error, ffi};
+use crate::client::{KafkaCluster, code_to_error, ffi};
 
 /// How long a broker may take to respond before the brokers are listed again. A dead one is listed until
 /// the controller has fenced it.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Admin<'_> {
-    /// Returns whether no broker lists the topic.
+    /// Returns whether no broker lists the topic. With the `id` that it had, a successor does not count:
+    /// brokers or an operator may create one at once.
     ///
     /// # Errors
     /// If a broker does not respond.
-    pub async fn is_gone(&self, topic: &TopicName) -> Result<bool, Error> {
-        let by_broker = self.leaders_by_broker(topic).await?;
-        Ok(by_broker.iter().all(PartitionMap::is_empty))
+    pub async fn is_gone(&self, topic: &TopicName, id: Option<TopicId>) -> Result<bool, Error> {
+        let names = Vec::from_iter(CString::new(topic.as_str()));
+        let ask = move |cluster: &KafkaCluster, broker, wait| {
+            ffi::topic_ids(cluster.native(), Some(broker), &names, wait)
+        };
+        let mut listed = self.ask_each_broker(ask).await?.into_iter().flatten();
+        Ok(listed.all(|(_, listed_id)| id.is_some() && listed_id != id))
     }
 
     /// Returns whether every broker lists these partitions, and their leaders have opened the logs.
@@ -41,7 +48,11 @@ impl Admin<'_> {
             .iter()
             .filter(|at| is_wanted(at.partition.get()))
             .collect();
-        let by_broker = self.leaders_by_broker(topic).await?;
+        let name = topic.clone();
+        let ask = move |cluster: &KafkaCluster, broker, wait| {
+            ffi::leaders_known_to(cluster.native(), broker, &[name.as_str()], wait)
+        };
+        let by_broker = self.ask_each_broker(ask).await?;
         let has_all = |leaders: &PartitionMap<i32>| wanted.iter().all(|at| leaders.contains(&at));
         if !by_broker.iter().all(has_all) {
             return Ok(false);
@@ -75,19 +86,20 @@ impl Admin<'_> {
         Err(Error::KafkaTimeout)
     }
 
-    /// Returns the leaders of the topic's partitions, as each broker knows them.
-    async fn leaders_by_broker(&self, topic: &TopicName) -> Result<Vec<PartitionMap<i32>>, Error> {
-        // The embedded broker lacks the request, and applies each change at once.
+    async fn ask_each_broker<T: Send + 'static>(
+        &self,
+        ask: impl Fn(&KafkaCluster, i32, Duration) -> Result<T, Code> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, Error> {
+        // The embedded broker applies each change at once.
         if self.kafka.config.has_embedded_broker {
             return Ok(Vec::new());
         }
         let brokers = self.metadata(MetadataScope::NoTopics).await?.brokers;
         let asking = brokers.into_iter().map(|broker| {
-            let topic = topic.clone();
+            let ask = ask.clone();
             self.run(move |cluster, deadline| {
                 let wait = BROKER_TIMEOUT.min(deadline.remaining());
-                ffi::leaders_known_to(cluster.native(), broker.id, &[topic.as_str()], wait)
-                    .map_err(code_to_error)
+                ask(cluster, broker.id, wait).map_err(code_to_error)
             })
         });
         try_join_all(asking).await

@@ -34,7 +34,7 @@ pub(super) fn topic_ids(
     if names.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let ids = ffi::topic_ids(client, &names, wait).map_err(code_to_error)?;
+    let ids = ffi::topic_ids(client, None, &names, wait).map_err(code_to_error)?;
     if let Some((topic, _)) = ids.iter().find(|(_, id)| id.is_none()) {
         static WARNING: Once = Once::new();
         WARNING.call_once(|| {

@@ -42,17 +42,19 @@ pub(crate) fn pin_topic_id<C: rdkafka::ClientContext>(
     unsafe { sluice_pin_topic_id(client.native_ptr(), name.as_ptr(), high, low) }
 }
 
-/// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
+/// *Blocking.* Returns the ids of those topics that this broker or any lists; `None` if Kafka reports no id.
 ///
 /// # Errors
 /// The broker that was asked did not respond in time.
 pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
+    broker: Option<i32>,
     topics: &[CString],
     wait: Duration,
 ) -> Result<Vec<(String, Option<TopicId>)>, RDKafkaErrorCode> {
+    let how = broker.map_or(Describe::Anywhere, Describe::AtBroker);
     // SAFETY: a description has a name and an id.
-    describe(client, topics, Describe::Anywhere, wait, |topic| unsafe {
+    describe(client, topics, how, wait, |topic| unsafe {
         let id = sys::rd_kafka_TopicDescription_topic_id(topic);
         let high = sys::rd_kafka_Uuid_most_significant_bits(id);
         let low = sys::rd_kafka_Uuid_least_significant_bits(id);

@@ -19,6 +19,10 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: ./.github/actions/conda
+        with:
+          packages: python=3.15
+      - run: rustup toolchain install
       - run: make deny-advisories
 
   librdkafka:

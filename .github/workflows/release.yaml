@@ -4,6 +4,8 @@
 #   checks, advisories ───────────────┐             ┌─ registry ─┐
 #   packages ─▶ build (x86-64, Arm) ──┴─▶ checksums ┼─ pypi ─────┼─▶ release
 #                                                   └─ npm ──────┘
+#
+# Of the runner's own programs, the jobs use only the base system, Docker, gh, jq, pipx and rustup.
 name: release
 
 on:
@@ -37,6 +39,12 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: 26
+      - uses: ./.github/actions/conda
+        with:
+          packages: python=3.15 pip kubernetes-helm=4.2
       - name: Check the version
         id: names
         env:
@@ -71,6 +79,15 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: ./.github/actions/conda
+        with:
+          packages: python=3.15 kubernetes-helm=4.2 kubernetes-client=1.34
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with:
+          go-version: "1.27"
+          cache: false
+      # Its Kubernetes may be at most one minor version away from kubectl.
+      - run: go install sigs.k8s.io/kind@v0.31.0
       - name: Build the image and the program
         run: |
           docker build --file deploy/Dockerfile --tag "$IMAGE:$VERSION" --provenance=false \
@@ -130,6 +147,7 @@ jobs:
     needs: [packages, checksums]
     runs-on: ubuntu-24.04
     permissions:
+      contents: read
       packages: write
       id-token: write
       attestations: write
@@ -138,6 +156,12 @@ jobs:
       IMAGE: ${{ needs.packages.outputs.image }}
       VERSION: ${{ needs.packages.outputs.version }}
     steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/conda
+        with:
+          packages: kubernetes-helm=4.2
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           pattern: "{image-*,dist-packages}"

@@ -152,7 +152,7 @@ balancer: ## drain one node and kill another behind a real haproxy (Debian: hapr
 
 balancers: ## the same behind haproxy, nginx, Traefik and Caddy (Debian: haproxy nginx-light; conda-forge: traefik caddy)
 	for name in haproxy nginx traefik caddy; do tests/checks/check-balancer --balancer $$name $(ARGS) || exit; done
-	tests/checks/check-sticky haproxy nginx caddy
+	tests/checks/check-balancer-options haproxy nginx traefik caddy
 
 senders: ## write with a real Alertmanager, syslog-ng and webhook libraries (Debian: prometheus-alertmanager syslog-ng-mod-http)
 	tests/checks/check-senders $(ARGS)

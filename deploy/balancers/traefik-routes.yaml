@@ -3,12 +3,20 @@
 #   traefik --entrypoints.web.address=:8080 --providers.file.filename=traefik-routes.yaml
 #
 # Do not add the middleware `buffering`: it holds streams back.
+#
+# Kafka's logins need TLS: remove each "#tls". If the nodes have TLS, with a certificate for the name
+# sluice, remove each "#node-tls", and write https in their URLs.
+#tls tls:
+#tls   stores:
+#tls     default:
+#tls       defaultCertificate: {certFile: /etc/sluice/tls.crt, keyFile: /etc/sluice/tls.key}
 http:
   routers:
     sluice:
       rule: PathPrefix(`/`)
       service: sluice
       middlewares: [retry]
+      #tls tls: {}
   middlewares:
     # Try another node if the connection fails. Traefik sends no request twice.
     retry:
@@ -25,6 +33,8 @@ http:
         serversTransport: sluice
   serversTransports:
     sluice:
+      #node-tls serverName: sluice
+      #node-tls rootCAs: [/etc/sluice/ca.crt]
       forwardingTimeouts:
         dialTimeout: 2s
         # Less than http.keep_alive of the nodes (75 s), so that a node never closes first.

@@ -1,6 +1,7 @@
 """Runs a load balancer in front of the nodes, with its file from deploy/balancers/.
 Only the addresses are changed."""
 
+import re
 import shutil
 
 import live
@@ -39,6 +40,7 @@ def start_with_changes(harness, name, port, changes):
     """Replaces texts in its file, and returns when it forwards plain HTTP from this port."""
     file_name = FILES[name][0]
     text = (live.ROOT / "deploy/balancers" / file_name).read_text()
+    text = re.sub(r"(?m)^\s*#(node-)?tls .*\n", "", text)
     for old, new in changes.items():
         if text.count(old) != 1:
             raise Failure(f"deploy/balancers/{file_name} must have {old!r} once")

@@ -119,6 +119,27 @@ impl TestCa {
     }
 }
 
+impl TestCertificate {
+    /// Creates a certificate like that of `openssl req -x509`: it is self-signed, and marked as a CA.
+    ///
+    /// # Panics
+    /// If a name is not valid.
+    pub fn self_signed(common_name: &str, names: &[&str], last_year: i32) -> Self {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(names).expect("the names are valid");
+        let subject = &mut params.distinguished_name;
+        subject.push(DnType::CommonName, common_name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(last_year, 12, 31);
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key can be generated");
+        let certificate = params.self_signed(&key);
+        Self {
+            certificate: certificate.expect("the parameters are valid").pem(),
+            key: key.serialize_pem(),
+        }
+    }
+}
+
 impl PortFiles {
     /// Writes the authority and a new certificate to a new folder.
     ///

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Identity, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_api_types::admin::TOKEN_HEADER;
@@ -14,8 +14,8 @@ use sluice_runtime::{http_client_builder, root_cause};
 
 use super::credential::{Credential, CredentialArgs};
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
-use super::pinned_tls::{ClientFiles, pinned_client_config};
 use super::terminal::{print_stderr, print_stdout, printable, printable_json, show_progress};
+use super::tls::{ClientFiles, Trust, client_config};
 
 /// The URL of the admin port with the default configuration.
 const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
@@ -51,7 +51,7 @@ pub(super) struct AdminPort {
         env = "SLUICE_ADMIN__TLS__CERT_FILE"
     )]
     server_cert_file: Option<PathBuf>,
-    /// With an https URL: the CA certificates for the admin port [default: those of the system]
+    /// With an https URL: the CA certificates for the admin port, or its self-signed one [default: those of the system]
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// The client certificate, if the admin port requires one
@@ -197,27 +197,21 @@ impl AdminPort {
             .read_timeout(READ_TIMEOUT)
             // The node is asked directly, without the proxies that the environment configures.
             .no_proxy();
-        if let Some(path) = &self.server_cert_file
-            && self.ca_file.is_none()
-            && url.scheme() == "https"
-            && is_loopback(url)
-        {
+        let trust = match (&self.ca_file, &self.server_cert_file) {
+            (Some(path), _) => Some(Trust::ca_file(path)?),
+            (None, Some(path)) if url.scheme() == "https" && is_loopback(url) => {
+                Some(Trust::pinned(path)?)
+            }
+            (None, _) => None,
+        };
+        if let Some(trust) = trust {
             let files = self.cert_file.as_deref().zip(self.key_file.as_deref());
             let files = files.map(|(cert_file, key_file)| ClientFiles {
                 cert_file,
                 key_file,
             });
-            let config = pinned_client_config(path, files)?;
-            let builder = builder.tls_backend_preconfigured(config);
+            let builder = builder.tls_backend_preconfigured(client_config(trust, files)?);
             return builder.build().map_err(|error| root_cause(&error));
-        }
-        if let Some(path) = &self.ca_file {
-            let certificates = Certificate::from_pem_bundle(&read_file(path)?);
-            let certificates = certificates.ok().filter(|found| !found.is_empty());
-            let certificates = certificates.ok_or_else(|| {
-                format!("{} contains no certificate in PEM format", path.display())
-            })?;
-            builder = builder.tls_certs_only(certificates);
         }
         if let (Some(certificate), Some(key)) = (&self.cert_file, &self.key_file) {
             let pem = [read_file(certificate)?, read_file(key)?].concat();

@@ -8,16 +8,17 @@ mod credential;
 pub mod exit_status;
 mod follow;
 mod groups;
-mod pinned_tls;
 mod produce;
 mod queues;
 mod runbook;
 mod sessions;
+mod smoke_test;
 mod status;
 mod table;
 pub mod terminal;
 mod text;
 mod time;
+mod tls;
 mod topics;
 
 use std::process::ExitCode;
@@ -44,6 +45,9 @@ pub enum Command {
     Produce(produce::Args),
     /// Prints a topic's records as they arrive: partition/offset, key, value and headers
     Follow(follow::Args),
+    /// Checks the nodes behind a Service, for `helm test`
+    #[command(hide = true)]
+    SmokeTest(smoke_test::Args),
 }
 
 impl Command {
@@ -57,6 +61,7 @@ impl Command {
             Self::Topics(args) => args.port.run(args, topics::run).await,
             Self::Produce(args) => args.port.run(args, produce::run).await,
             Self::Follow(args) => args.port.run(args, follow::run).await,
+            Self::SmokeTest(args) => exit_code(smoke_test::run(args).await),
             Self::Runbook { alert } => runbook::run(alert.as_deref()),
         }
     }

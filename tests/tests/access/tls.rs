@@ -143,6 +143,78 @@ async fn a_command_beside_the_node_accepts_its_certificate_whatever_it_names_and
     assert!(printed.contains("another certificate"), "{printed}");
 }
 
+#[tokio::test]
+async fn a_self_signed_certificate_in_the_ca_file_is_accepted_with_its_name_until_it_expires() {
+    const ACCEPTED: &str = "does not reach Kafka";
+    let status = async |(common_name, name, last_year): (&str, Option<&str>, i32), is_listed| {
+        let files = PortFiles::create(&TestCa::new());
+        files.replace(&TestCertificate::self_signed(
+            common_name,
+            name.as_slice(),
+            last_year,
+        ));
+        let variables = files.variables("ADMIN").into_iter();
+        let node = TestNode::builder().bootstrap(NO_KAFKA);
+        let node = variables.fold(node, |node, (name, value)| node.env(&name, value));
+        let node = node.start().await;
+        let url = node.admin_url().replace("http:", "https:");
+        let ca_file = files.path(if is_listed { "tls.crt" } else { "ca.crt" });
+        let command = TestNode::builder().subcommand("status");
+        let command = command.arg("--url").arg(url).arg("--ca-file").arg(ca_file);
+        command.run(DEADLINE).await.unwrap().1
+    };
+    for (certificate, is_listed, expected) in [
+        (("sluice", Some("127.0.0.1"), 2096), true, ACCEPTED),
+        (("127.0.0.1", None, 2096), true, ACCEPTED),
+        (
+            ("127.0.0.1", Some("other"), 2096),
+            true,
+            "not valid for name",
+        ),
+        (("other", None, 2096), true, "not valid for name"),
+        (("127.0.0.1", None, 2020), true, "Expired"),
+        (("127.0.0.1", None, 2096), false, "invalid peer certificate"),
+    ] {
+        let printed = status(certificate, is_listed).await;
+        assert!(printed.contains(expected), "{certificate:?}: {printed}");
+    }
+}
+
+/// `helm test` runs this command. A certificate need not name the Service.
+#[tokio::test]
+async fn the_smoke_test_passes_over_tls_only_if_the_node_reaches_kafka() {
+    let ca = TestCa::new();
+    let files = PortFiles::create(&ca);
+    files.replace(&ca.issue_for(&["sluice.example.com"]));
+    let start = async |bootstrap: &str| {
+        let variables = files.variables("HTTP").into_iter();
+        let node = TestNode::builder().bootstrap(bootstrap);
+        let node = variables.fold(node, |node, (name, value)| node.env(&name, value));
+        node.start().await
+    };
+    let smoke_test = async |node: &TestNode, server: &PortFiles| {
+        let command = TestNode::builder()
+            .subcommand("smoke-test")
+            .arg(node.url().replace("http:", "https:"))
+            .arg("--server-cert-file")
+            .arg(server.path("tls.crt"));
+        let (status, printed) = command.run(DEADLINE).await.unwrap();
+        (status.code(), printed)
+    };
+    let node = start(TestKafka::shared().await.bootstrap()).await;
+    eventually(DEADLINE, "the smoke test passes", async || {
+        smoke_test(&node, &files).await.0 == Some(0)
+    })
+    .await;
+    let (code, printed) = smoke_test(&node, &PortFiles::create(&ca)).await;
+    assert_eq!(code, Some(69), "{printed}");
+    assert!(printed.contains("another certificate"), "{printed}");
+
+    let (code, printed) = smoke_test(&start(NO_KAFKA).await, &files).await;
+    assert_eq!(code, Some(1), "{printed}");
+    assert!(printed.contains("does not reach Kafka"), "{printed}");
+}
+
 /// Configures certificates for the connections between nodes.
 fn with_cluster_tls(
     cluster: TestClusterBuilder,

@@ -5,7 +5,7 @@ use std::fmt;
 use std::fs;
 use std::path::PathBuf;
 
-use sluice_kafka::{ProducerConfig, find_property_conflict};
+use sluice_kafka::{InvalidKeystore, ProducerConfig, find_property_conflict, keystore_chain};
 use sluice_types::{AssignmentStrategy, TopicName};
 use toml::Value;
 
@@ -267,11 +267,35 @@ impl KafkaSettings {
         ]
     }
 
+    /// Returns the properties that each kind of client gets, with the name of its section.
+    pub fn properties_by_client(&self) -> [(&'static str, Properties); 3] {
+        self.property_sections().map(|(section, own)| {
+            let mut all = self.properties.clone();
+            all.0.extend(own.0.clone());
+            (section, all)
+        })
+    }
+
+    /// Checks the keystores that exist on this machine.
+    ///
+    /// # Errors
+    /// For the first one that librdkafka could not open.
+    pub fn check_keystores(&self) -> Result<(), ConfigErrors> {
+        for (section, properties) in self.properties_by_client() {
+            if let Some(reason) = keystore_fault(&properties) {
+                let key = format!("kafka.{section}.ssl.keystore.location");
+                return Err(ConfigErrors(vec![ConfigError::new(key, reason)]));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the files which the Kafka clients need can be read. This is separate from the
     /// other checks, because a configuration can be valid for another machine.
     ///
     /// # Errors
     /// One error for each file that cannot be read. librdkafka would not report which file it is.
+    /// Otherwise those of [`Self::check_keystores`].
     pub fn check_files(&self) -> Result<(), ConfigErrors> {
         let sections = self.property_sections();
         let files = sections.into_iter().flat_map(|(section, properties)| {
@@ -293,10 +317,28 @@ impl KafkaSettings {
         });
         let missing: Vec<ConfigError> = files.chain(login_files).collect();
         if missing.is_empty() {
-            Ok(())
+            self.check_keystores()
         } else {
             Err(ConfigErrors(missing))
         }
+    }
+}
+
+fn keystore_fault(Properties(properties): &Properties) -> Option<String> {
+    let path = properties.get("ssl.keystore.location")?;
+    let password = properties.get("ssl.keystore.password")?;
+    match keystore_chain(&fs::read(path).ok()?, password).err()? {
+        InvalidKeystore::NotPkcs12 => Some(format!(
+            "{path} is not a PKCS#12 file. Convert a JKS keystore with `keytool -importkeystore \
+             -srckeystore {path} -destkeystore keystore.p12 -deststoretype PKCS12`. For PEM files, \
+             set ssl.certificate.location and ssl.key.location instead"
+        )),
+        // Only a client loads the providers, which may have the cipher.
+        InvalidKeystore::NotDecrypted if properties.contains_key("ssl.providers") => None,
+        InvalidKeystore::NotDecrypted => Some(format!(
+            "{path} cannot be decrypted: check ssl.keystore.password. If the file has an old \
+             cipher such as RC2, export it again with a current keytool or OpenSSL"
+        )),
     }
 }
 
@@ -355,9 +397,7 @@ fn check_text(name: &str, text: Option<&str>) -> Result<(), String> {
 
 /// Reports the first property with which a kind of client could not log in.
 fn check_login(section: &mut SectionParser<'_>, kafka: &KafkaSettings) {
-    for (key, own) in kafka.property_sections() {
-        let mut all = kafka.properties.0.clone();
-        all.extend(own.0.clone());
+    for (key, Properties(mut all)) in kafka.properties_by_client() {
         // The files may exist only on another machine, so they are not read here.
         for file in kafka.login_files() {
             all.insert(file.property.to_owned(), file.key.to_owned());

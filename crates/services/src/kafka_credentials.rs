@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use sluice_access::{KafkaUserFiles, KafkaUserStatus};
 use sluice_access_rules::certificate_expiries;
+use sluice_config::{KafkaSettings, Properties};
 use sluice_kafka::client::{AccountLogin, KafkaLogin};
 use sluice_kafka::{Error, Kafka, KafkaCredentials, NodeCredentials};
 use sluice_types::{KafkaUserName, Timestamp};
@@ -85,6 +86,8 @@ enum Fault {
 /// The task that renews the credentials for Kafka, and what it has found.
 pub struct KafkaCredentialsWatch {
     kafka: Arc<Kafka>,
+    /// The properties of each kind of client, which can have its own certificates.
+    clients: [Properties; 3],
     users: Arc<KafkaUserFiles>,
     report: Mutex<Report>,
     expiry_metric: IntGaugeVec,
@@ -94,6 +97,7 @@ pub struct KafkaCredentialsWatch {
 impl KafkaCredentialsWatch {
     pub(crate) fn register(
         kafka: Arc<Kafka>,
+        settings: &KafkaSettings,
         users: Arc<KafkaUserFiles>,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
@@ -104,6 +108,7 @@ impl KafkaCredentialsWatch {
         };
         Ok(Arc::new(Self {
             kafka,
+            clients: settings.properties_by_client().map(|(_, all)| all),
             users,
             report: Mutex::default(),
             expiry_metric: register(
@@ -134,9 +139,11 @@ impl KafkaCredentialsWatch {
 
     /// Checks the files until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut of_node = BTreeMap::new();
         for check in 0..u64::MAX {
             let retests_all = check % CHECKS_PER_RETEST == 0;
             let mut results = BTreeMap::new();
+            let previous = self.node_credentials();
             // First, because the logins of users may need its new CAs.
             results.insert(CredentialOwner::Node, self.renew_node().await);
             let users = self.users.statuses().into_iter();
@@ -146,9 +153,17 @@ impl KafkaCredentialsWatch {
             results.extend(renewing.collect::<Vec<_>>().await);
             self.kafka.accounts.renew_clients().await;
             self.report_results(results);
-            self.report_expiries();
+            // Not at each check, because it is costly to decrypt a keystore.
+            if retests_all || previous != self.node_credentials() {
+                of_node = self.read_node_expiries().await;
+            }
+            self.report_expiries(of_node.clone());
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    fn node_credentials(&self) -> Arc<NodeCredentials> {
+        self.kafka.accounts.own().login().node
     }
 
     async fn renew_node(&self) -> Result<(), String> {
@@ -156,7 +171,7 @@ impl KafkaCredentialsWatch {
         let reading = spawn_blocking(move || NodeCredentials::read(&kafka.config));
         let in_files = Arc::new(reading.await.map_err(|error| error.to_string())??);
         let accounts = &self.kafka.accounts;
-        if in_files == accounts.own().login().node {
+        if in_files == self.node_credentials() {
             return Ok(());
         }
         let login = AccountLogin {
@@ -257,17 +272,15 @@ impl KafkaCredentialsWatch {
         }
     }
 
-    fn report_expiries(&self) {
-        let mut expiries = BTreeMap::new();
-        let node = self.kafka.accounts.own().login().node;
-        if let Some(expiry) = node.certificate_chain().and_then(chain_expiry) {
-            expiries.insert(CredentialOwner::Node, expiry);
-        }
-        // While a CA is being replaced, the file has both, and the old one may expire.
-        let cas = certificate_expiries(node.ca_certificates().unwrap_or_default());
-        if let Some(expiry) = cas.max() {
-            expiries.insert(CredentialOwner::Ca, expiry);
-        }
+    async fn read_node_expiries(&self) -> BTreeMap<CredentialOwner, Timestamp> {
+        let node = self.node_credentials();
+        let clients = self.clients.clone();
+        let reading = spawn_blocking(move || node_expiries(&node, &clients));
+        reading.await.unwrap_or_default()
+    }
+
+    /// Reports the expiries of the node's certificates, and adds those of the users.
+    fn report_expiries(&self, mut expiries: BTreeMap<CredentialOwner, Timestamp>) {
         for (user, status) in self.users.statuses() {
             if let Some(KafkaCredentials::Certificate { certificate, .. }) =
                 status.in_use.as_deref()
@@ -283,6 +296,22 @@ impl KafkaCredentialsWatch {
         }
         self.report.lock().expiries = expiries;
     }
+}
+
+/// Returns when the first kind of client loses its certificate, and when the first loses its CAs.
+fn node_expiries(
+    node: &NodeCredentials,
+    clients: &[Properties],
+) -> BTreeMap<CredentialOwner, Timestamp> {
+    let own = |client: &Properties| chain_expiry(&node.certificate_chain(&client.0));
+    // While a CA is being replaced, the file has both, and the old one may expire.
+    let ca = |client: &Properties| certificate_expiries(&node.ca_certificates(&client.0)).max();
+    let expiries = [
+        (CredentialOwner::Node, clients.iter().filter_map(own).min()),
+        (CredentialOwner::Ca, clients.iter().filter_map(ca).min()),
+    ];
+    let known = |(owner, expiry): (_, Option<_>)| Some((owner, expiry?));
+    expiries.into_iter().filter_map(known).collect()
 }
 
 /// A chain is valid only while all its certificates are.

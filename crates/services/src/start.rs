@@ -80,8 +80,12 @@ impl Services {
         if let Some(logins) = &parts.access.logins {
             logins.connect(&kafka);
         }
-        let kafka_credentials =
-            KafkaCredentialsWatch::register(kafka.clone(), parts.access.kafka_users(), metrics)?;
+        let kafka_credentials = KafkaCredentialsWatch::register(
+            kafka.clone(),
+            &config.kafka,
+            parts.access.kafka_users(),
+            metrics,
+        )?;
         let response_budget = ResponseBudget::new(config.limits.inflight_response_bytes);
         let (sessions, ownership) = parts.start_sessions(&kafka, &response_budget)?;
         let queues = ClusterQueues::new(

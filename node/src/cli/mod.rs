@@ -166,7 +166,11 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
             ExitCode::SUCCESS
         }
         CliCommand::Config(ConfigCommand::Check { file }) => {
-            load_config(Some(&file), env, &Flags::default())?;
+            let config = load_config(Some(&file), env, &Flags::default())?;
+            config
+                .kafka
+                .check_keystores()
+                .map_err(report_config_errors)?;
             print_stdout(format_args!("{} is valid\n", file.display()));
             ExitCode::SUCCESS
         }

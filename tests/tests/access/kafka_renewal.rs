@@ -18,7 +18,7 @@ use sluice_types::{Clock, SystemClock};
 use super::kafka_acls;
 use crate::streams;
 
-const DEADLINE: Duration = Duration::from_secs(120);
+pub(super) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// How long the first certificates are valid. The steps before their renewal wait for several checks of
 /// the files, which takes about 40 s.
@@ -26,7 +26,7 @@ const LIFETIME_SECONDS: u64 = 90;
 /// In the year 2096.
 const LATE_EXPIRY: u64 = 4_000_000_000;
 
-fn now_seconds() -> u64 {
+pub(super) fn now_seconds() -> u64 {
     SystemClock.now().as_millis().cast_unsigned() / 1_000
 }
 
@@ -46,11 +46,11 @@ async fn wait_for_metric(admin: &ApiClient, name: &str, owner: &str, value: u64)
     .await;
 }
 
-async fn wait_for_expiry(admin: &ApiClient, owner: &str, expiry: u64) {
+pub(super) async fn wait_for_expiry(admin: &ApiClient, owner: &str, expiry: u64) {
     wait_for_metric(admin, "certificate_expiry_timestamp_seconds", owner, expiry).await;
 }
 
-async fn wait_for_alert(admin: &ApiClient, kind: &str, is_raised: bool) {
+pub(super) async fn wait_for_alert(admin: &ApiClient, kind: &str, is_raised: bool) {
     eventually(DEADLINE, &format!("{kind}: {is_raised}"), async || {
         let alerts = admin.call(Method::GET, "/api/alerts", ()).await;
         alerts.expect(200).text.contains(kind) == is_raised

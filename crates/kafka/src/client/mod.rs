@@ -49,8 +49,8 @@ pub(crate) use ffi::{
     send_offsets, set_initial_rebalance_delay,
 };
 pub use ffi::{
-    consumer_bytes, consumer_count, exit_without_cleanup, limit_consumer_memory, limit_descriptors,
-    limit_retained_memory,
+    InvalidKeystore, consumer_bytes, consumer_count, exit_without_cleanup, keystore_chain,
+    limit_consumer_memory, limit_descriptors, limit_retained_memory,
 };
 pub use kafka_consumer::KafkaConsumer;
 pub(crate) use kafka_consumer::{NONEXISTENT_TOPIC, commit_list, to_commits};

@@ -9,7 +9,7 @@ use std::{fmt, fs};
 
 use rdkafka::ClientConfig;
 
-use super::ffi::MemoryFile;
+use super::ffi::{MemoryFile, keystore_chain};
 use crate::Config;
 
 /// The properties whose value is the path of a file for TLS.
@@ -78,22 +78,46 @@ impl NodeCredentials {
         Ok(credentials)
     }
 
-    /// Returns the node's client certificate with those of its issuers, in PEM format.
-    pub fn certificate_chain(&self) -> Option<&[u8]> {
-        self.content_of("ssl.certificate.location")
+    /// Returns the certificate of a client with these properties, and those of its issuers, in PEM
+    /// format. *Blocks.*
+    pub fn certificate_chain(&self, properties: &BTreeMap<String, String>) -> Vec<u8> {
+        // librdkafka prefers a keystore to the other properties.
+        if let Some(keystore) = self.content_of(properties, "ssl.keystore.location") {
+            let password = properties.get("ssl.keystore.password");
+            return keystore_chain(&keystore, password.map_or("", String::as_str))
+                .unwrap_or_default();
+        }
+        self.pem_of(
+            properties,
+            "ssl.certificate.location",
+            "ssl.certificate.pem",
+        )
     }
 
-    /// Returns the certificates of the CAs that the node trusts, in PEM format.
-    pub fn ca_certificates(&self) -> Option<&[u8]> {
-        self.content_of("ssl.ca.location")
+    /// Returns the certificates of the CAs that a client with these properties trusts, in PEM format.
+    /// *Blocks.*
+    pub fn ca_certificates(&self, properties: &BTreeMap<String, String>) -> Vec<u8> {
+        self.pem_of(properties, "ssl.ca.location", "ssl.ca.pem")
     }
 
     pub(super) fn has_same_tls_files(&self, other: &Self) -> bool {
         self.tls_files == other.tls_files
     }
 
-    fn content_of(&self, property: &str) -> Option<&[u8]> {
-        Some(&self.tls_files.get(property)?.content)
+    /// Joins the file that one property names, and the text of another.
+    fn pem_of(&self, properties: &BTreeMap<String, String>, file: &str, text: &str) -> Vec<u8> {
+        let in_file = self.content_of(properties, file).unwrap_or_default();
+        let in_text = properties.get(text).map_or("", String::as_str);
+        [&in_file, "\n".as_bytes(), in_text.as_bytes()].concat()
+    }
+
+    /// Returns what a client gets for a file: the copy, unless consumers or producers have their own.
+    fn content_of(&self, properties: &BTreeMap<String, String>, property: &str) -> Option<Vec<u8>> {
+        let path = properties.get(property)?;
+        match self.tls_files.get(property) {
+            Some(file) if file.configured_path == *path => Some(file.content.clone()),
+            _ => fs::read(path).ok(),
+        }
     }
 
     /// Gives a client these credentials, except where consumers or producers have their own. They

@@ -19,6 +19,7 @@
 //! conflicts.rs     whether properties fit together
 //! process.rs       limits descriptors, returns freed memory to the system, and ends the process
 //! memory_file.rs   files that exist only in memory
+//! keystore.rs      the certificates in a PKCS#12 file, which librdkafka does not expose
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
 //! ```
 
@@ -29,6 +30,7 @@ mod commit_queue;
 mod configs;
 mod conflicts;
 mod conversion;
+mod keystore;
 mod memory_file;
 mod metadata;
 #[cfg(test)]
@@ -57,6 +59,7 @@ pub(crate) use commit_queue::CommitQueue;
 pub(crate) use configs::{NamedResource, alter_configs, describe_configs};
 pub(crate) use conflicts::find_conflict;
 pub(crate) use conversion::read_list;
+pub use keystore::{InvalidKeystore, keystore_chain};
 pub(crate) use memory_file::MemoryFile;
 pub(crate) use metadata::{
     TopicsMetadata, all_metadata, brokers_metadata, request_missing_metadata, topics_metadata,

@@ -94,8 +94,8 @@ cluster:
 # access file in one of `rules`, `existingSecret` and `existingConfigMap`, or both; or else `open`. A change of
 # the rules restarts no node: Kubernetes updates the file in the pods within about a minute.
 access:
-  # Lets clients log in as their Kafka users, so that Kafka's ACLs decide. It needs `kafka.sasl`, and either
-  # `tls.client` or a proxy in `config.http.trusted_proxies` that ends TLS.
+  # Lets clients log in as their Kafka users, so that Kafka's ACLs decide. It needs `kafka.sasl`, and one of
+  # `tls.client`, a proxy in `config.http.trusted_proxies` that ends TLS, and `config.http.encrypted_networks`.
   kafka_logins: false
   # Without an access file: lets every pod, and everybody behind an Ingress or LoadBalancer, read and write
   # all that Sluice can. The nodes accept the names of the Service, `ingress.hosts`, `httpRoute.hostnames` and

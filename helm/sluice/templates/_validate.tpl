@@ -199,8 +199,8 @@ explanation. All errors are reported together, one sentence each.
 {{- if not (hasPrefix "sasl_" $protocol) -}}
 {{- $wrong = append $wrong "access.kafka_logins needs a Kafka listener with SASL: set kafka.sasl, or security.protocol in kafka.properties" -}}
 {{- end -}}
-{{- if not (or $values.tls.client.secret (dig "http" "trusted_proxies" (list) $values.config)) -}}
-{{- $wrong = append $wrong "access.kafka_logins needs TLS, because nodes refuse passwords without it: set tls.client.secret, or put the network of the proxy that ends TLS into config.http.trusted_proxies" -}}
+{{- if not (or $values.tls.client.secret (dig "http" "trusted_proxies" (list) $values.config) (dig "http" "encrypted_networks" (list) $values.config)) -}}
+{{- $wrong = append $wrong "access.kafka_logins needs TLS, because nodes refuse passwords without it: set tls.client.secret, or put the network of the proxy that ends TLS into config.http.trusted_proxies, or that of a service mesh into config.http.encrypted_networks" -}}
 {{- end -}}
 {{- end -}}
 {{- if regexMatch "sluice_[A-Za-z0-9_-]{43}" .rules -}}

@@ -100,7 +100,7 @@ codes! {
         }
         TlsRequired = "tls_required", 403, "TLS is required", Client, Refused {
             cause: "The request has a Kafka password or token, and its connection is not encrypted. The node has not used it.",
-            action: "Use HTTPS, and replace the password. If TLS ends at a proxy, add that to `http.trusted_proxies`, and have it send `X-Forwarded-Proto`.",
+            action: "Use HTTPS, and replace the password. If TLS ends at a proxy, add that to `http.trusted_proxies`, and have it send `X-Forwarded-Proto`. If a service mesh encrypts, set `http.encrypted_networks`.",
         }
         HostNotAllowed = "host_not_allowed", 403, "Host not allowed", Client, Refused {
             cause: "The port does not accept the host name in the URL, as a protection against DNS rebinding.",

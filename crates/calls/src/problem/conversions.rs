@@ -364,7 +364,7 @@ impl From<NotIdentified> for Problem {
             ),
             NotIdentified::PlainConnection => (
                 Code::TlsRequired,
-                "A Kafka password or token is accepted only over TLS, from this machine, or from a proxy in http.trusted_proxies that sends X-Forwarded-Proto: https.",
+                "A Kafka password or token is accepted only over TLS, from this machine or http.encrypted_networks, or from a proxy in http.trusted_proxies that sends X-Forwarded-Proto: https.",
                 None,
             ),
             NotIdentified::TooManyLogins => return Limit::Logins.into(),

@@ -7,12 +7,17 @@ use sluice_config::IpNet;
 
 /// The load balancers whose headers with the client's address are trusted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TrustedProxies(Vec<IpNet>);
+pub(crate) struct TrustedProxies {
+    proxies: Vec<IpNet>,
+    /// `http.encrypted_networks`.
+    encrypted: Vec<IpNet>,
+}
 
 impl TrustedProxies {
-    /// Trusts the header `X-Forwarded-For` from the load balancers in these networks.
-    pub(crate) fn new(networks: Vec<IpNet>) -> Self {
-        Self(networks)
+    /// Trusts the header `X-Forwarded-For` from the load balancers in `proxies`, and takes all
+    /// requests from `encrypted` as encrypted.
+    pub(crate) fn new(proxies: Vec<IpNet>, encrypted: Vec<IpNet>) -> Self {
+        Self { proxies, encrypted }
     }
 
     /// Returns the address of the client. `connected` is the address that has opened the
@@ -85,6 +90,10 @@ impl TrustedProxies {
         has_tls: bool,
     ) -> bool {
         let address = connected.ip().to_canonical();
+        // A sidecar reports the scheme that the client has used, although the mesh has encrypted it.
+        if self.encrypted.iter().any(|it| it.contains(&address)) {
+            return true;
+        }
         if !self.is_trusted(address) {
             return has_tls || address.is_loopback();
         }
@@ -104,7 +113,9 @@ impl TrustedProxies {
     }
 
     fn is_trusted(&self, address: IpAddr) -> bool {
-        self.0.iter().any(|network| network.contains(&address))
+        self.proxies
+            .iter()
+            .any(|network| network.contains(&address))
     }
 }
 
@@ -125,7 +136,7 @@ mod tests {
     #[track_caller]
     fn check(connected: &str, forwarded_for: &[&'static str], expected: &str) {
         let proxies = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
-        let proxies = TrustedProxies::new(proxies.into());
+        let proxies = TrustedProxies::new(proxies.into(), Vec::new());
         let mut headers = HeaderMap::new();
         for value in forwarded_for {
             headers.append(X_FORWARDED_FOR, HeaderValue::from_static(value));
@@ -164,7 +175,7 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_name_the_host_and_the_prefix_of_the_base_url() {
-        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()]);
+        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()], Vec::new());
         let url = |from: &str, sent: &[(&str, &str)]| {
             let mut headers = HeaderMap::new();
             for (name, value) in [("host", "node:8080")].iter().chain(sent) {
@@ -186,7 +197,7 @@ mod tests {
 
     #[test]
     fn only_tls_loopback_or_a_trusted_proxy_with_tls_count_as_encrypted() {
-        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()]);
+        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()], Vec::new());
         for (connected, has_tls, header, expected) in [
             ("192.0.2.1:1", true, None, true),
             ("[::ffff:127.0.0.1]:1", false, None, true),

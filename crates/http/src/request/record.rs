@@ -44,7 +44,10 @@ impl RequestRecorder {
         Self {
             has_access_log: settings.access_log,
             decisions,
-            trusted_proxies: TrustedProxies::new(settings.trusted_proxies.clone()),
+            trusted_proxies: TrustedProxies::new(
+                settings.trusted_proxies.clone(),
+                settings.encrypted_networks.clone(),
+            ),
             observed_refusals: RecentLines::default(),
         }
     }

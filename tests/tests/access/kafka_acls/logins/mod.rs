@@ -87,7 +87,8 @@ pub(crate) async fn shared_node() -> &'static TestNode {
     static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         let builder = node_builder(kafka().await).await;
-        let builder = builder.env("SLUICE_HTTP__TRUSTED_PROXIES", "127.0.0.1");
+        let builder = builder.env("SLUICE_HTTP__TRUSTED_PROXIES", "127.0.0.1,127.0.0.6");
+        let builder = builder.env("SLUICE_HTTP__ENCRYPTED_NETWORKS", "127.0.0.6");
         builder.start().await
     };
     NODE.get_or_init(start).await
@@ -132,6 +133,22 @@ async fn a_wrong_password_gets_no_open_client_and_does_not_disturb_its_user() {
     let polled = client.consume(id, json!({"timeout_ms": 30_000})).await;
     assert_eq!(polled.expect(200).records()[0]["offset"], 0);
     assert!(!node.log_contains("guess-"));
+}
+
+/// The sidecar of Istio connects from 127.0.0.6, and reports the scheme that the client has used.
+#[tokio::test]
+async fn a_login_without_tls_is_accepted_from_a_mesh_that_encrypts() {
+    let node = shared_node().await;
+    let team = add_team(kafka().await).await;
+    let sidecar = sluice_runtime::http_client_builder()
+        .local_address(std::net::IpAddr::from([127, 0, 0, 6]))
+        .no_proxy();
+    let request = (sidecar.build().unwrap())
+        .get(format!("{}/api/whoami", node.url()))
+        .basic_auth(&team, Some(format!("{PASSWORD_PREFIX}{team}")))
+        .header("x-forwarded-proto", "http");
+    let me: serde_json::Value = request.send().await.unwrap().json().await.unwrap();
+    assert_eq!(me["principal"], format!("kafka/{team}"), "{me}");
 }
 
 #[tokio::test]

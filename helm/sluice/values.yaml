@@ -273,6 +273,8 @@ networkPolicy:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: monitoring
+  # Further ingress rules, for example for a service mesh: see docs/operate/install.md.
+  ingress: []
   # A list of egress rules. Empty: everything is allowed. DNS and connections between the nodes are
   # always allowed. Add a rule for Kafka yourself.
   egress: []
@@ -345,6 +347,8 @@ dnsConfig: {}
 
 podLabels: {}
 podAnnotations: {}
+# These two also apply to the pod of `helm test`. OpenShift assigns the ids itself, so there set
+# podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -368,7 +372,3 @@ extraEnvFrom: []
 # Containers that run before each node, and beside it.
 initContainers: []
 extraContainers: []
-
-test:
-  # The image of `helm test`, which needs sh and wget.
-  image: busybox:1.37.0

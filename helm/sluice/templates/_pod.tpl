@@ -3,6 +3,8 @@
 {{- $name := include "sluice.fullname" . -}}
 {{- $kafka := .Values.kafka -}}
 {{- $preStop := include "sluice.preStopSeconds" . | int -}}
+{{- /* A node that listens on :: accepts no IPv4. */ -}}
+{{- $loopback := eq .Values.bindAddress "::" | ternary "[::1]" "127.0.0.1" -}}
 metadata:
   labels:
     {{- include "sluice.nodeLabels" . | nindent 4 }}
@@ -62,7 +64,7 @@ spec:
               fieldPath: status.podIP
         # Commands that run through `kubectl exec` inherit these, and so reach the node and can repair queues.
         - name: SLUICE_ADMIN_URL
-          value: {{ if .Values.tls.admin.secret }}https{{ else }}http{{ end }}://127.0.0.1:{{ int .Values.ports.admin }}
+          value: {{ if .Values.tls.admin.secret }}https{{ else }}http{{ end }}://{{ $loopback }}:{{ int .Values.ports.admin }}
         - name: SLUICE_ADMIN__TOKEN_FILE
           value: /var/lib/sluice/admin-token
         {{- with include "sluice.portTls" (dict "values" .Values "port" "admin") | fromJson }}

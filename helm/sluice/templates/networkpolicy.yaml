@@ -38,6 +38,9 @@ spec:
       from:
         {{- toYaml . | nindent 8 }}
     {{- end }}
+    {{- with .Values.networkPolicy.ingress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   {{- with .Values.networkPolicy.egress }}
   egress:
     - ports:

@@ -15,6 +15,14 @@ tests:
       - notExists: {path: spec.template.spec.hostNetwork}
       - lengthEqual: {path: spec.template.spec.containers, count: 1}
 
+  - it: lets commands in a pod call the loopback address on which the node listens
+    template: statefulset.yaml
+    set: {bindAddress: "::"}
+    asserts:
+      - contains:
+          path: spec.template.spec.containers[0].env
+          content: {name: SLUICE_ADMIN_URL, value: "http://[::1]:9091"}
+
   - it: mounts no service account token
     asserts:
       - equal: {path: spec.template.spec.automountServiceAccountToken, value: false}

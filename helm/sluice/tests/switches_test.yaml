@@ -66,9 +66,17 @@ tests:
     asserts:
       - equal: {path: 'metadata.annotations["helm.sh/hook"]', value: test}
       - equal: {path: 'metadata.labels["app.kubernetes.io/component"]', value: test}
-      - contains:
-          path: spec.containers[0].env
-          content: {name: URL, value: http://proxy-sluice:80}
+      - equal: {path: 'spec.containers[0].args', value: [smoke-test, "http://proxy-sluice:80"]}
+      - notExists: {path: spec.volumes}
+
+  - it: runs the smoke test with the image of the nodes, on their machines
+    template: tests/smoke.yaml
+    set:
+      image: {repository: registry.example/sluice, tag: "1"}
+      nodeSelector: {kubernetes.io/arch: arm64}
+    asserts:
+      - equal: {path: 'spec.containers[0].image', value: "registry.example/sluice:1"}
+      - equal: {path: spec.nodeSelector, value: {kubernetes.io/arch: arm64}}
 
   - it: passes relabelings and the timeout to the ServiceMonitor
     template: servicemonitor.yaml

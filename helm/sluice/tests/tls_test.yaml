@@ -30,9 +30,13 @@ tests:
         template: statefulset.yaml
       - equal: {path: 'spec.ports[0].appProtocol', value: https}
         template: service.yaml
-      - contains:
-          path: spec.containers[0].env
-          content: {name: URL, value: https://proxy-sluice:443}
+      - equal:
+          path: spec.containers[0].args
+          value: [smoke-test, "https://proxy-sluice:443", --server-cert-file=/etc/sluice/tls/client/tls.crt]
+        template: tests/smoke.yaml
+      - equal:
+          path: spec.volumes[0].secret
+          value: {secretName: client-tls, items: [{key: tls.crt, path: tls.crt}]}
         template: tests/smoke.yaml
 
   - it: offers TLS on port 443

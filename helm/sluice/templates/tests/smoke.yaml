@@ -15,42 +15,37 @@ spec:
   restartPolicy: Never
   automountServiceAccountToken: false
   enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
+  {{- /* The image may run only on the machines of the nodes. */}}
+  {{- with include "sluice.optionalFields" (list .Values "imagePullSecrets" "nodeSelector" "tolerations") }}
+  {{- . | nindent 2 }}
   {{- end }}
   securityContext:
-    runAsNonRoot: true
-    runAsUser: 65532
-    runAsGroup: 65532
-    seccompProfile:
-      type: RuntimeDefault
+    {{- toYaml .Values.podSecurityContext | nindent 4 }}
   containers:
     - name: smoke
-      image: {{ .Values.test.image | quote }}
+      image: {{ include "sluice.image" . | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      args:
+        - smoke-test
+        - {{ include "sluice.scheme" . }}://{{ include "sluice.fullname" . }}:{{ include "sluice.servicePort" . }}
+        {{- if .Values.tls.client.secret }}
+        - --server-cert-file=/etc/sluice/tls/client/tls.crt
+        {{- end }}
       terminationMessagePolicy: FallbackToLogsOnError
       securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
+        {{- toYaml .Values.securityContext | nindent 8 }}
       resources:
-        requests: {cpu: 10m, memory: 16Mi}
-        limits: {memory: 64Mi}
-      env:
-        - name: URL
-          value: {{ include "sluice.scheme" . }}://{{ include "sluice.fullname" . }}:{{ include "sluice.servicePort" . }}
-      command: [sh, -euc]
-      args:
-        - |
-          # More requests than nodes, so that each node probably gets one.
-          for i in 1 2 3 4 5 6 7 8 9; do
-            ready=$(wget -q --no-check-certificate -T 10 -O - "$URL/readyz")
-            echo "$ready"
-            case "$ready" in
-              *'"kafka":"ok"'*) ;;
-              *) echo "this node cannot reach Kafka: check kafka.bootstrapServers"; exit 1 ;;
-            esac
-          done
-          wget -q --no-check-certificate -T 10 -O /dev/null "$URL/openapi.json"
+        requests: {cpu: 10m, memory: 32Mi}
+        limits: {memory: 128Mi}
+  {{- with .Values.tls.client.secret }}
+      volumeMounts:
+        - {name: tls-client, mountPath: /etc/sluice/tls/client, readOnly: true}
+  volumes:
+    # Without the private key.
+    - name: tls-client
+      secret:
+        secretName: {{ . }}
+        items:
+          - {key: tls.crt, path: tls.crt}
+  {{- end }}
 {{- end }}

@@ -24,7 +24,7 @@ pub(crate) use sluice_http::request::context::RequestContext;
 pub(crate) use sluice_http::route::{
     Activity, BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, PortKind, WhenBusy,
 };
-pub(crate) use sluice_http::routing::{Input, NoParameters, serve_here, serve_routed};
+pub(crate) use sluice_http::routing::{Input, NoParameters, serve_here, serve_routed, serve_write};
 pub(crate) use sluice_http::state::AppState;
 pub(crate) use sluice_runtime::Reservation;
 pub(crate) use sluice_runtime::telemetry::traces::TraceSpan;

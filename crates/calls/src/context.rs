@@ -75,8 +75,8 @@ impl Call<'_> {
 
 /// A body with records that the owner of a session or of a writer may need.
 ///
-/// It travels beside the arguments as the client has sent it. Keys and values are slices of it, so
-/// any other encoding would need their memory twice.
+/// It travels beside the arguments, and keys and values are slices of it. It is the body as the client
+/// has sent it, except in the call for an idempotency key, which serves the bodies of all APIs.
 #[derive(Debug)]
 pub struct AttachedRecords {
     pub json: Bytes,

@@ -49,6 +49,9 @@ pub struct Args {
     /// Writes each record with the current time [default: the timestamp in its line]
     #[arg(long, requires = "json")]
     current_time: bool,
+    /// Makes the command safe to run again with the same input: lines that it has written are skipped
+    #[arg(long, value_name = "KEY", value_parser = parse_idempotency_key)]
+    idempotency_key: Option<String>,
     /// string, json, binary, avro, protobuf or json_schema
     #[arg(long, value_name = "FORMAT", default_value = "string", value_parser = parse_format)]
     key_format: Format,
@@ -73,6 +76,23 @@ pub struct Args {
 
 fn parse_format(text: &str) -> Result<Format, String> {
     parse_field(text.into()).map(|ProduceFormat(format)| format)
+}
+
+fn parse_idempotency_key(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b'"';
+    if (1..=200).contains(&text.len()) && text.bytes().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err("must have 1 to 200 ASCII characters, without spaces and quotes".to_owned())
+}
+
+/// When a batch ends, unless it is full or the input ends.
+#[derive(Clone, Copy, PartialEq)]
+enum Batching {
+    /// With the lines that have arrived.
+    Arrived,
+    /// Never, so that the same input always has the same batches.
+    Full,
 }
 
 /// The formats in which the records are written.
@@ -237,9 +257,13 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
             text_record(line, formats, args.key_separator.as_deref())
         }
     };
+    let batching = match args.idempotency_key {
+        Some(_) => Batching::Full,
+        None => Batching::Arrived,
+    };
     loop {
         let step = async {
-            let Some(mut batch) = read_batch(&mut input, to_record, lines_before)? else {
+            let Some(mut batch) = read_batch(&mut input, batching, to_record, lines_before)? else {
                 return Ok(None);
             };
             if args.current_time {
@@ -279,15 +303,17 @@ struct Batch {
     line_numbers: Vec<usize>,
 }
 
-/// Waits for a record, and returns it with those whose lines have already arrived; `None` at the end of
+/// Waits for a record, and returns it with the others of its batch; `None` at the end of
 /// the input. It reads no further than the line of its last record, unless the input ends. `before` is the
 /// number of earlier lines.
 fn read_batch(
     input: &mut BufReader<impl Read>,
+    batching: Batching,
     to_record: impl Fn(&str) -> Result<NewRecord, String>,
     before: usize,
 ) -> Result<Option<Batch>, Failure> {
     let mut batch = Batch::default();
+    let mut batch_bytes = 0;
     for number in before + 1.. {
         let invalid = |why: String| Failure::new(EXIT_USAGE, format!("Line {number} {why}."));
         let unreadable = |error| invalid(format!("cannot be read: {error}"));
@@ -305,7 +331,11 @@ fn read_batch(
             Err(_) if line.trim_ascii().is_empty() => continue,
             Err(why) => return Err(invalid(why)),
         }
-        let has_next = input.buffer().trim_ascii_start().contains(&b'\n');
+        batch_bytes += bytes.len();
+        let has_next = match batching {
+            Batching::Arrived => input.buffer().trim_ascii_start().contains(&b'\n'),
+            Batching::Full => batch_bytes < BATCH_BYTES,
+        };
         if batch.records.len() == BATCH_RECORDS || !has_next {
             break;
         }
@@ -363,7 +393,10 @@ async fn write(
     };
     let mut retries = 0..MAX_RETRIES;
     let response = loop {
-        let request = client.post(&["api", "topics", args.topic.as_str(), "produce"]);
+        let mut request = client.post(&["api", "topics", args.topic.as_str(), "produce"]);
+        if let Some(key) = &args.idempotency_key {
+            request = request.header("Idempotency-Key", format!("{key}/{}", line_numbers[0]));
+        }
         match client
             .fetch::<ProduceResponse>(request.query(&query).json(&body))
             .await
@@ -418,6 +451,7 @@ mod tests {
         let mut next = |before| {
             read_batch(
                 &mut input,
+                Batching::Arrived,
                 |line| text_record(line, TEXTS, Some("=")),
                 before,
             )
@@ -434,8 +468,8 @@ mod tests {
     fn a_byte_order_mark_and_blank_lines_are_no_records() {
         let file = "\u{feff}{\"value\":\"a\"}\r\n\r\n{\"value\":\"b\"}\r\n\r\n";
         let mut input = BufReader::new(file.as_bytes());
-        let mut next =
-            |before| read_batch(&mut input, |line| json_record(line, TEXTS, false), before);
+        let to_record = |line: &str| json_record(line, TEXTS, false);
+        let mut next = |before| read_batch(&mut input, Batching::Arrived, to_record, before);
         let batch = next(0).unwrap().unwrap();
         assert_eq!(
             json!(batch.records),
@@ -443,6 +477,17 @@ mod tests {
         );
         assert_eq!(batch.line_numbers, [1, 3]);
         assert!(next(3).unwrap().is_none());
+    }
+
+    #[test]
+    fn with_a_key_the_batches_do_not_depend_on_when_lines_arrive() {
+        let mut input = BufReader::new(b"a\n".as_slice().chain(&b"b\n"[..]));
+        let to_record = |line: &str| text_record(line, TEXTS, None);
+        let batch = read_batch(&mut input, Batching::Full, to_record, 0).unwrap();
+        assert_eq!(
+            json!(batch.unwrap().records),
+            json!([{"value": "a"}, {"value": "b"}])
+        );
     }
 
     #[test]

@@ -32,11 +32,12 @@ section! {
         /// same, including native ones.
         pub assignment_strategy: AssignmentStrategy = strategy().default("cooperative-sticky"),
         /// The prefix of transactional ids, and of the groups that store the sequence numbers of
-        /// writers. It must be the same on all nodes. If you change it, Sluice forgets all writers.
+        /// writers. It must be the same on all nodes. If you change it, Sluice forgets all writers and
+        /// idempotency keys.
         pub transaction_prefix: String = name().default("sluice").map(|prefix, _| prefix.into()),
         /// The prefix of Sluice's own topics, which clients cannot see. It must be the same on all
         /// nodes. If you change it, delayed and in-flight messages are lost, and Sluice forgets all
-        /// writers.
+        /// writers and idempotency keys.
         pub internal_topic_prefix: TopicName =
             topic_prefix().default(TopicName::DEFAULT_RESERVED_PREFIX),
         /// A file with `sasl.username`. A change applies without a restart.

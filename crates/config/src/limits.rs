@@ -1,12 +1,13 @@
 //! Defines `[limits]`: the limits of one node, and how its memory is divided.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use sluice_kafka::ProduceRequest;
 
 use crate::key::Key;
 use crate::section::{SectionParser, section};
-use crate::value::{number, size};
+use crate::value::{duration, number, size};
 
 /// The memory of the program itself, of the registry, of the node's own Kafka clients, and of the
 /// connections of the admin port.
@@ -41,6 +42,12 @@ section! {
         pub produce_buffer_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
         /// The memory for the results of asynchronous produce requests.
         pub async_result_bytes: u64 = budget("64KiB", "1/32 of memory_bytes"),
+        /// How long an [idempotency key](../guides/produce.md#retry-without-duplicates) is remembered.
+        /// It must be the same on all nodes.
+        pub idempotency_window: Duration = duration("1s"..="7days").default("1h"),
+        /// The memory for idempotency keys, at 64 bytes each. A node can use as much again for the
+        /// keys that it takes over from other nodes.
+        pub idempotency_bytes: u64 = budget("64KiB", "1/32 of memory_bytes"),
         /// The memory for responses that are being sent. When it runs short, polls return fewer
         /// records.
         pub inflight_response_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
@@ -124,6 +131,9 @@ impl LimitSettings {
             self.memory_bytes / 8,
             self.produce_buffer_bytes,
             self.async_result_bytes,
+            // Most nodes have no keys, so the default has no memory set aside. If keys fill it, the node
+            // opens fewer Kafka clients.
+            2 * (self.idempotency_bytes).saturating_sub(self.memory_bytes / 32),
             self.inflight_response_bytes,
             self.stream_buffer_bytes,
             self.queue_bytes,
@@ -145,6 +155,7 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
     for (budget, default) in [
         (&mut limits.produce_buffer_bytes, min_bytes.max(memory / 16)),
         (&mut limits.async_result_bytes, memory / 32),
+        (&mut limits.idempotency_bytes, memory / 32),
         (&mut limits.inflight_response_bytes, memory / 16),
         (&mut limits.stream_buffer_bytes, memory / 32),
         (&mut limits.queue_bytes, memory / 16),

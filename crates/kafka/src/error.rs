@@ -98,6 +98,9 @@ pub enum Error {
     /// A writer's sequence number is neither its next one, nor its last one with the same records.
     #[error("the sequence number is {sequence}, and the last one was {last}")]
     OutOfSequence { sequence: u64, last: u64 },
+    /// A request with this idempotency key and other content was written. This one was not.
+    #[error("the idempotency key was used for another request")]
+    KeyReused,
     /// The brokers, or a proxy in front of them, do not offer the requests of a feature.
     #[error("kafka does not offer {0}")]
     FeatureMissing(Feature),

@@ -150,6 +150,7 @@ impl Monitor {
         found.extend(rules.of_peers(&snapshot, &nodes, peers, Instant::now()));
         drop(rules);
         found.extend(of_volume);
+        found.extend(self.alert_of_keys());
         let of_overload = self.overload.check();
         found.extend(of_overload.map(|alert| alert.of_nodes(vec![name.clone()])));
         let is_link_broken = !snapshot.unreachable_nodes.is_empty();
@@ -185,6 +186,15 @@ impl Monitor {
             format!("The volume has {free} MiB free. The node is not ready below {needed} MiB.");
         let nodes = vec![self.parts.identity.name()];
         (free < 2 * needed).then(|| warning(AlertKind::VolumeNearlyFull, detail).of_nodes(nodes))
+    }
+
+    fn alert_of_keys(&self) -> Option<Alert> {
+        let percent = (100.0 * self.parts.keys.memory_use()).min(100.0);
+        let detail = format!(
+            "Idempotency keys use {percent:.0} % of limits.idempotency_bytes, or of a principal's share of it. At 100 %, new keys get 429."
+        );
+        let nodes = vec![self.parts.identity.name()];
+        (percent >= 80.0).then(|| warning(AlertKind::IdempotencyMemoryLow, detail).of_nodes(nodes))
     }
 
     fn alerts_of_sessions(&self) -> Vec<Alert> {

@@ -42,6 +42,7 @@ pub struct MonitorParts {
     pub sessions: Sessions,
     pub queues: ClusterQueues,
     pub kafka: Arc<Kafka>,
+    pub keys: sluice_kafka::transaction::Keys,
     pub health: Arc<NodeHealth>,
     pub clock: Arc<dyn Clock>,
     pub settings: MetricsSettings,

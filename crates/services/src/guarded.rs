@@ -2,7 +2,7 @@
 
 use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::Admin;
-use sluice_kafka::transaction::Transactions;
+use sluice_kafka::transaction::{Keys, Transactions};
 use sluice_kafka::{LagRequest, ProducerTotals, Producers, TopicTail};
 use sluice_runtime::{Budget, Deadline};
 use sluice_streams::TopicStreams;
@@ -13,6 +13,7 @@ use sluice_types::{GroupId, TopicName};
 pub struct Guarded {
     pub(crate) producers: Producers,
     pub(crate) transactions: Transactions,
+    pub(crate) keys: Keys,
     pub(crate) topic_tail: TopicTail,
     pub(crate) topic_streams: TopicStreams,
 }
@@ -25,6 +26,10 @@ impl Guarded {
     pub fn transactions(&self, caller: &Caller, topics: &[&TopicName]) -> Option<&Transactions> {
         let can_write = topics.iter().all(|topic| caller.can_write(topic));
         can_write.then_some(&self.transactions)
+    }
+
+    pub fn keys(&self, caller: &Caller, topics: &[&TopicName]) -> Option<&Keys> {
+        self.transactions(caller, topics).map(|_| &self.keys)
     }
 
     pub fn topic_tail(&self, caller: &Caller, required: &RequiredRights<'_>) -> Option<&TopicTail> {

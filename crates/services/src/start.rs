@@ -11,7 +11,7 @@ use sluice_cluster::sessions::{ClusterSessionRegistry, LocalHost, Ownership};
 use sluice_cluster::{ClusterMember, ControlThread, NodeHealth, TransactionRecovery};
 use sluice_config::Config;
 use sluice_formats::RecordEncoder;
-use sluice_kafka::transaction::Transactions;
+use sluice_kafka::transaction::{Keys, KeysConfig, Transactions};
 use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_monitor::{Monitor, MonitorParts};
 use sluice_push::{PushParts, Pushers};
@@ -96,12 +96,14 @@ impl Services {
             parts.access.watch_rules(),
             metrics,
         )?;
+        let guarded = parts.start_guarded(&kafka, &response_budget)?;
         let observed = MonitorParts {
             identity: identity.clone(),
             registry: registry.clone(),
             sessions: sessions.clone(),
             queues: queues.clone(),
             kafka: kafka.clone(),
+            keys: guarded.keys.clone(),
             health: parts.node_health.clone(),
             clock: parts.clock.clone(),
             settings: config.metrics.clone(),
@@ -127,7 +129,7 @@ impl Services {
         };
         Ok(Self {
             pushers: Pushers::register(for_push, config, metrics)?,
-            guarded: parts.start_guarded(&kafka, &response_budget)?,
+            guarded,
             limits: Arc::new(RequestLimits::register(metrics)?),
             request_log: RequestLog::register(&config.limits, metrics)?,
             usage,
@@ -215,6 +217,11 @@ impl ServiceParts {
         let prefix = &config.kafka.transaction_prefix;
         let transactions =
             Transactions::start(&producers, prefix, metrics).map_err(StartError::Producers)?;
+        let for_keys = KeysConfig {
+            window: config.limits.idempotency_window,
+            max_bytes: config.limits.idempotency_bytes,
+        };
+        let keys = Keys::start(&transactions, for_keys, metrics).map_err(StartError::Producers)?;
         let topic_tail = TopicTail::new(kafka, response_budget);
         let limits = StreamsConfig {
             max_topics: config.limits.stream_topics,
@@ -224,6 +231,7 @@ impl ServiceParts {
             topic_streams: TopicStreams::new(limits, kafka, topic_tail.clone(), metrics)?,
             producers,
             transactions,
+            keys,
             topic_tail,
         })
     }

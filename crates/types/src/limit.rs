@@ -30,6 +30,7 @@ limits! {
     LargeBodies = "large_bodies", "requests in progress leave no memory for another body of more than 32 KiB";
     ProduceBufferBytes = "limits.produce_buffer_bytes", "produce requests in progress leave no memory for this one, for example because Kafka is slow";
     AsyncResultBytes = "limits.async_result_bytes", "the stored results of asynchronous produce requests leave no memory for another one";
+    IdempotencyBytes = "limits.idempotency_bytes", "the idempotency keys that must still be remembered leave no memory for more, in all or for this principal";
     InflightResponseBytes = "limits.inflight_response_bytes", "responses that clients have not received yet leave no memory for this one";
     LargeBatches = "large_batches", "the next batch of records waits for memory; raise limits.memory_bytes if this lasts";
     Conversions = "conversions", "the node had too little time or memory to convert the records";

@@ -103,6 +103,8 @@ explanation. All errors are reported together, one sentence each.
   "limits.record_bytes" (list "1KiB" "512MiB")
   "limits.produce_buffer_bytes" (list "1MiB" "1TiB")
   "limits.async_result_bytes" (list "64KiB" "1TiB")
+  "limits.idempotency_window" (list "1s" "7days")
+  "limits.idempotency_bytes" (list "64KiB" "1TiB")
   "limits.inflight_response_bytes" (list "1MiB" "1TiB")
   "limits.queue_bytes" (list "2MiB" "1TiB")
   "limits.schema_bytes" (list "16MiB" "1TiB")

@@ -45,6 +45,7 @@ REFUSALS = {
     "invalid_record": "the formats in the query define what a record must be",
     "invalid_base64": "the formats in the query define what a record must be",
     "out_of_sequence": "only the writer's next number is allowed",
+    "idempotency_key_reused": "an earlier case may have used the key",
     "no_committed_offset": "the group has committed nothing",
 }
 
@@ -57,6 +58,8 @@ REFUSED_FIELDS = {
     "array_pointer": "it needs split=array",
     "key_header": "it excludes other parameters",
     "key_pointer": "it excludes other parameters",
+    "id_pointer": "it excludes id_header",
+    "idempotency-key": "its quotes must be balanced, and it excludes async and writer",
     "cursor": "a cursor cannot be invented",
     "commit": "it needs a cursor, which cannot be invented",
     "dead_letter_topic": "it depends on the topics",
@@ -296,6 +299,8 @@ def excuse(failure, case, response):
             errors = [error for error in errors if error["message"] != "can be true only if the value is null"]
             if not errors:
                 return f"{code}: a tombstone excludes a value"
+        if errors and all("id_header names it" in error["message"] for error in errors):
+            return f"{code}: id_header needs the header that it names"
         fields = {
             error["field"].partition("[")[0] for error in errors if not error["message"].startswith("must be base64")
         }

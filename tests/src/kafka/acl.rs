@@ -41,6 +41,7 @@ pub enum AclOperation {
     Delete = 6,
     /// Seeing that the resource exists. `Read` and `Write` include this.
     Describe = 8,
+    DescribeConfigs = 10,
     AlterConfigs = 11,
 }
 

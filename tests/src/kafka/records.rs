@@ -280,13 +280,25 @@ impl TestKafka {
     /// # Errors
     /// If the topic does not exist within a minute, or if Kafka sends nothing for half a minute.
     pub async fn read_all(&self, topic: &str) -> Result<Vec<StoredRecord>, Error> {
+        self.read_isolated(topic, "read_committed").await
+    }
+
+    /// Like [`read_all`](Self::read_all), with the records of open and aborted transactions.
+    ///
+    /// # Errors
+    /// As [`read_all`](Self::read_all).
+    pub async fn read_all_uncommitted(&self, topic: &str) -> Result<Vec<StoredRecord>, Error> {
+        self.read_isolated(topic, "read_uncommitted").await
+    }
+
+    async fn read_isolated(&self, topic: &str, level: &str) -> Result<Vec<StoredRecord>, Error> {
         let partitions = self.wait_for_topic(topic).await?;
         let mut config = self.client_config();
         config
             .set("group.id", "sluice-tests-never-joined")
             .set("enable.auto.commit", "false")
             .set("enable.partition.eof", "true")
-            .set("isolation.level", "read_committed");
+            .set("isolation.level", level);
         let topic = topic.to_owned();
         let what = format!("read {topic}");
         run_blocking(move || {

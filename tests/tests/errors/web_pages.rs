@@ -179,7 +179,9 @@ async fn a_configured_origin_has_the_whole_api() {
         let exposed = response.header("access-control-expose-headers");
         assert_eq!(
             exposed,
-            Some("allow, retry-after, x-failed-records, x-partial-search, x-request-id")
+            Some(
+                "allow, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id"
+            )
         );
         assert_eq!(response.header("vary"), Some("origin"));
     }

@@ -156,6 +156,19 @@ async fn on_an_exposed_admin_port_only_commands_with_the_token_file_work() {
 }
 
 #[tokio::test]
+async fn produce_with_an_idempotency_key_can_run_again() {
+    let shell = Shell(node().await, None);
+    let topic = topic(0).await;
+    let line = format!("produce {topic} --idempotency-key import-1");
+    for (input, expected) in [("a\nb\n", 0), ("a\nb\n", 0), ("a\nc\n", 1)] {
+        let (status, printed) = shell.pipe(input, &line).await;
+        assert_eq!(status.min(1), expected, "{printed}");
+    }
+    let kafka = sluice_tests::TestKafka::shared().await;
+    crate::transactions::expect_values(kafka, &topic, &["a", "b"]).await;
+}
+
+#[tokio::test]
 async fn the_json_of_follow_is_produced_as_the_same_records() {
     let shell = Shell(node().await, None);
     let original = topic(0).await;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use sluice_tests::{ApiClient, SharedFixture, TestNode, TestQueue, eventually, unique};
 
 use crate::operations::DEADLINE;
+use crate::transactions::keys;
 
 /// Starts a node for one test.
 pub(crate) async fn start() -> TestNode {
@@ -37,6 +38,20 @@ async fn check_node_works(client: &ApiClient) {
     let polled = client.consume(&id, json!({"timeout_ms": 30_000})).await;
     assert!(!polled.expect(200).records().is_empty());
     client.delete(&id).await.expect(204);
+}
+
+#[tokio::test]
+async fn a_request_with_an_idempotency_key_is_stored_once() {
+    let node = TestNode::builder().subcommand("dev");
+    let node = node.arg("--topic=payments:1").start().await;
+    let client = node.client();
+    let first = keys::write(&client, "payments", 1).await.expect(200);
+    keys::expect_replay(keys::write(&client, "payments", 1).await, &first);
+    let other = json!({"topic": "payments", "value": 2});
+    let refused = keys::post(&client, "/produce", "1", &other).await;
+    refused.expect_problem(422, "idempotency_key_reused");
+    let next = keys::write(&client, "payments", 2).await.expect(200);
+    assert_eq!(next["offsets"][0]["offset"], 1);
 }
 
 #[tokio::test]

@@ -459,5 +459,21 @@ async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
     .await;
     exchange(&["{}"], "\"offset\":4").await;
     exchange(&[&"{".repeat((1 << 20) + 1)], "\"error_code\":413").await;
+
+    let mut keyed = TcpStream::connect(stream.peer_addr().unwrap())
+        .await
+        .unwrap();
+    let head = head.replace(
+        "expect: 100-continue",
+        "idempotency-key: a\r\nconnection: close",
+    );
+    let request = format!("{head}2\r\n{{}}\r\n0\r\n\r\n");
+    keyed.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    keyed.read_to_string(&mut response).await.unwrap();
+    assert!(
+        response.contains("cannot be used with a stream"),
+        "{response}"
+    );
     assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 5);
 }

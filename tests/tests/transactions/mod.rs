@@ -3,6 +3,7 @@
 //! ```text
 //! records.rs        several topics, all or nothing
 //! writers.rs        sequence numbers
+//! keys/             idempotency keys
 //! sessions.rs       write and commit
 //! dead_nodes.rs     another node ends an open transaction
 //! lost_brokers.rs   writers continue while a broker is away
@@ -11,6 +12,7 @@
 //! ```
 
 mod dead_nodes;
+pub(crate) mod keys;
 mod lost_brokers;
 mod records;
 mod sessions;

@@ -168,31 +168,6 @@ async fn a_topic_that_was_deleted_is_reported() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_is_refused_with_the_alternative() {
-    let topic = TestTopic::create(1).await;
-    let client = topic.client();
-    let name = topic.name();
-    for (path, body) in [
-        (
-            "/api/transactions".to_owned(),
-            json!({"records": [{"topic": name, "value": 1}]}),
-        ),
-        (
-            format!("/api/topics/{name}/produce"),
-            json!({"records": [{"value": 1}]}),
-        ),
-        ("/produce".to_owned(), json!({"topic": name, "message": 1})),
-    ] {
-        let request = client
-            .request(Method::POST, &path)
-            .header("Idempotency-Key", "a");
-        let refused = client.send(request.json(&body)).await;
-        let refused = refused.expect_problem(422, "invalid_field");
-        assert!(refused.str_field("detail").contains("writer and sequence"));
-    }
-}
-
-#[tokio::test]
 async fn a_kafka_without_a_transaction_coordinator_gets_an_explanation() {
     let kafka = TestKafka::builder().property("transaction.state.log.replication.factor", 3);
     let kafka = kafka.start().await;

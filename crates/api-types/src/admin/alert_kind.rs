@@ -97,6 +97,7 @@ pub enum AlertKind {
     NodeNearlyFull,
     StreamsNearLimit,
     StreamsBehind,
+    IdempotencyMemoryLow,
 
     // Security
     CredentialsRefused,

@@ -171,6 +171,10 @@ codes! {
         InvalidRecord = "invalid_record", 422, "A record is invalid", Client, Refused {
             cause: "A record has neither key nor value, does not fit its format, or is rejected by Kafka, for example because it has no key in a compacted topic.",
         }
+        IdempotencyKeyReused = "idempotency_key_reused", 422, "The key was used for another request", Client, Refused {
+            cause: "An earlier request with this [`Idempotency-Key`](../guides/produce.md#retry-without-duplicates) was written, and had other records or formats. Nothing of this request was written.",
+            action: "Repeat a request unchanged, and give each new one its own key.",
+        }
         InvalidBase64 = "invalid_base64", 422, "Not base64", Client, Refused {
             cause: "A key or value that must be base64 is not.",
             action: "Use the standard alphabet (RFC 4648, section 4).",
@@ -432,7 +436,7 @@ codes! {
         }
         OutcomeUnknown = "outcome_unknown", 504, "The outcome is unknown", Kafka, Unknown {
             cause: "The deadline passed or a node was lost while the request was in progress. It may have been applied, or may still be. For a produce request, this concerns the records whose entry in `offsets` has this code.",
-            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it is a [transaction](../guides/produce.md#transactions) with a `writer` or a `cursor`.",
+            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it has an [`Idempotency-Key`](../guides/produce.md#retry-without-duplicates), or is a [transaction](../guides/produce.md#transactions) with a `writer` or a `cursor`.",
             action: "Repeat the request, or check its effect.",
         }
         KafkaFeatureMissing = "kafka_feature_missing", 501, "Kafka lacks a feature", Kafka, Refused {

@@ -48,6 +48,10 @@ pub(super) struct IngestQuery {
     key_header: Option<CopiedHeader>,
     /// Where the key is in each record, as a JSON Pointer such as `/repository/id`. A record without a text, number or boolean there has no key
     key_pointer: Option<Pointer>,
+    /// The request header with the sender's id of the delivery, such as `X-GitHub-Delivery`. A body whose id has been written is not written again, whatever its content
+    id_header: Option<CopiedHeader>,
+    /// Where that id is in the body, as a JSON Pointer such as `/id`. It cannot be given together with `id_header`
+    id_pointer: Option<Pointer>,
     /// How batches are compressed for Kafka; by default the node's `compression.type`, and otherwise `none`
     compression: Option<ApiCompression>,
     /// The challenge of Microsoft Graph, in a request without a body. It is the response, and nothing is written
@@ -127,6 +131,13 @@ impl CopiedHeader {
     }
 }
 
+/// Where a request has the id by which a redelivery is recognised.
+#[derive(Clone)]
+pub(super) enum IdSource {
+    Header(HeaderName),
+    Pointer(JsonPointer),
+}
+
 /// How a body is split, and which keys and headers its records get.
 pub(super) struct Mapping {
     pub(super) split: Split,
@@ -138,6 +149,7 @@ pub(super) struct Mapping {
     /// The headers that are the same for all records.
     pub(super) headers: RecordHeaders,
     pub(super) header_pointers: Vec<(String, JsonPointer)>,
+    pub(super) id: Option<IdSource>,
     pub(super) compression: Option<Compression>,
     pub(super) validation_token: Option<String>,
 }
@@ -201,6 +213,7 @@ impl Mapping {
             has_json_keys: false,
             headers: RecordHeaders::default(),
             header_pointers: Vec::new(),
+            id: None,
             compression: None,
             validation_token: None,
         };
@@ -250,6 +263,8 @@ impl Mapping {
         }
         mapping.key_pointer = query.key_pointer.map(|pointer| pointer.0);
         mapping.array_pointer = query.array_pointer.map(|pointer| pointer.0);
+        let id_header = query.id_header.map(|name| IdSource::Header(name.0));
+        mapping.id = id_header.or(query.id_pointer.map(|pointer| IdSource::Pointer(pointer.0)));
         mapping.compression = query.compression.map(|chosen| chosen.0);
         mapping.validation_token = query.validation_token.map(|token| token.0);
         Ok(mapping)
@@ -322,6 +337,9 @@ fn check_combinations(fields: &mut Fields<IngestQuery>, is_cloud_event: bool) {
     let keys = ["key", "key_header", "key_pointer"].into_iter();
     if let [first, second, ..] = Vec::from_iter(keys.filter(|name| fields.has(name)))[..] {
         fields.add_error(second, format!("cannot be given together with {first}"));
+    }
+    if fields.has("id_header") && fields.has("id_pointer") {
+        fields.add_error("id_pointer", "cannot be given together with id_header");
     }
     let split = fields.value("split").cloned();
     let has_pointer = fields.has("array_pointer");

@@ -2,21 +2,25 @@
 //!
 //! ```text
 //! checks.rs    responds when a sender checks the URL
+//! delivery_id.rs  finds the id by which a redelivery is recognised
 //! mapping.rs   reads from the query and the headers how the body becomes records
 //! records.rs   splits the body, and gives each record its key and headers
 //! ```
 
 mod checks;
+mod delivery_id;
 mod mapping;
 mod records;
 
 use std::mem::discriminant;
+use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_calls::problem::{Applied, all_records_failed, record_problem};
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::DecodedBody;
 use sluice_http::input::charset::Charset;
+use sluice_kafka::transaction::TransactionRequest;
 use sluice_kafka::{
     Compression, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,
 };
@@ -24,9 +28,12 @@ use sluice_runtime::{Backoff, Deadline, work};
 use sluice_types::Limit;
 
 use crate::prelude::*;
+use crate::produce::idempotency::{
+    Idempotency, KEY_ERRORS, KeyHeader, Stored, too_many_records, write_once,
+};
 use checks::Challenge;
 pub use mapping::check_ingest_query;
-use mapping::{HeaderParameters, IngestQuery, Mapping, Split};
+use mapping::{HeaderParameters, IdSource, IngestQuery, Mapping, Split};
 use records::Records;
 
 /// How many of the records that were not written an error lists.
@@ -50,23 +57,25 @@ operation! {
     /// 429 and 5xx; after 500 and 504, records may then be written twice. Alertmanager, which repeats
     /// only after 5xx, gets 503 instead of 408 and 429.
     ///
+    /// With `id_header`, `id_pointer` or an `Idempotency-Key`, a body is written once, whole or not at all.
+    ///
     /// If the access file has the sender's secret, the signature of a webhook can stand in for the
     /// credential. The challenges of Slack and Microsoft Graph are returned as text, and not written.
     /// For Slack's other requests, the response is empty.
-    INGEST: POST "/api/topics/{topic}/ingest" => serve_here(ingest),
+    INGEST: POST "/api/topics/{topic}/ingest" => serve_write(ingest),
     access: PrincipalsOrSignature,
     effect: WriteOnce,
     audit: Produce,
     when_busy: Refuse(Write),
     response_type: Other,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, KEY_ERRORS, &[
         TopicNotFound, RecordTooLarge, InvalidRecord, KafkaFeatureMissing, PartlyWritten,
         SchemaNotFound, SchemaMismatch, SchemaRegistryUnavailable, ShuttingDown, OutcomeUnknown,
     ]],
     query: IngestQuery,
     openapi: {
         operation_id = "ingest",
-        params(("topic" = ApiTopicName, Path, description = "The topic"), HeaderParameters),
+        params(("topic" = ApiTopicName, Path, description = "The topic"), HeaderParameters, KeyHeader),
         request_body(description = "Any bytes, with any `Content-Type`", content((inline(AnyBytes) = "application/octet-stream"))),
         responses((status = 200, description = "All records were written, or the body is the sender's challenge", content((String = "text/plain"), (IngestResponse = "application/json")))),
     }
@@ -100,6 +109,7 @@ struct Body {
     rest: Records,
     compression: Compression,
     buffered_bytes: Reservation,
+    idempotency: Option<Idempotency>,
 }
 
 impl Input for Ingest {
@@ -118,7 +128,10 @@ impl Input for Ingest {
         let schemas = request.state().kafka.schemas.as_ref();
         let is_converted = schemas.is_some_and(|it| it.is_required_for_values(&topic));
         let has_json_keys = schemas.is_some_and(|it| it.is_required_for_keys(&topic));
-        let is_parsed = |mapping: &Mapping| mapping.split != Split::None || mapping.has_pointers();
+        let is_parsed = |mapping: &Mapping| {
+            let has_id_pointer = matches!(mapping.id, Some(IdSource::Pointer(_)));
+            mapping.split != Split::None || mapping.has_pointers() || has_id_pointer
+        };
         let charset = match fixed_query {
             _ if !is_converted && !mapping.as_ref().is_ok_and(is_parsed) => None,
             // No signature covers the headers.
@@ -141,6 +154,8 @@ impl Input for Ingest {
             let content = Content::Challenge(challenge);
             return Ok(Self { topic, content });
         }
+        let finding = delivery_id::find(request, mapping.id.take(), &body, &buffered_bytes);
+        let idempotency = finding.await?;
         let max_records = limits.produce_records;
         let max_bytes = limits.body_bytes;
         let default_compression = request.state().config.defaults.compression;
@@ -159,6 +174,7 @@ impl Input for Ingest {
             rest,
             compression,
             buffered_bytes,
+            idempotency,
         });
         Ok(Self { topic, content })
     }
@@ -171,18 +187,59 @@ impl Input for Ingest {
     }
 }
 
-async fn ingest(request: &RequestContext, input: Ingest) -> Result<Reply, Problem> {
-    let written = match input.content {
+async fn ingest(request: &mut RequestContext, input: Ingest) -> Result<Reply, Problem> {
+    let body = match input.content {
         Content::Challenge(challenge) => return Ok(challenge.echo()),
-        Content::Records(body) => write(request, &input.topic, body).await?,
+        Content::Records(body) => body,
     };
-    let reply = if checks::is_from_slack(request.headers()) {
+    if let Some(idempotency) = body.idempotency.filter(|_| !body.first_part.is_empty()) {
+        let stored = write_whole(request, idempotency, &input.topic, body).await?;
+        return Ok(stored.mark(respond(request, stored.positions.len())?));
+    }
+    let written = write(request, &input.topic, body).await?;
+    Ok(respond(request, written)?.with_record_count(written))
+}
+
+fn respond(request: &RequestContext, written: usize) -> Result<Reply, Problem> {
+    if checks::is_from_slack(request.headers()) {
         // Slack would show a body to the user of a command.
-        Reply::new("text/plain", "")
-    } else {
-        Reply::json(&IngestResponse { written })?
-    };
-    Ok(reply.with_record_count(written))
+        return Ok(Reply::new("text/plain", ""));
+    }
+    Reply::json(&IngestResponse { written })
+}
+
+fn unchanged(
+    topic: &TopicName,
+    compression: Compression,
+    records: Vec<ProducerRecord>,
+) -> ProduceRequest {
+    ProduceRequest {
+        topic: topic.clone(),
+        // This format writes any bytes unchanged.
+        key_format: Some(Format::Json),
+        value_format: Format::Json,
+        key_schema: SchemaChoice::default(),
+        value_schema: SchemaChoice::default(),
+        compression,
+        is_async: false,
+        is_converted: false,
+        records,
+    }
+}
+
+/// Writes a body with a key, which must be a single part.
+async fn write_whole(
+    request: &mut RequestContext,
+    idempotency: Idempotency,
+    topic: &TopicName,
+    body: Body,
+) -> Result<Stored, Problem> {
+    if body.rest.take(1).count() > 0 {
+        return Err(too_many_records(body.first_part.len()));
+    }
+    let records = unchanged(topic, body.compression, body.first_part);
+    let records = Arc::new(TransactionRequest::of_topic(records));
+    write_once(request, idempotency, records, body.buffered_bytes).await
 }
 
 /// Writes the parts of a body, one after another. Returns the number of records.
@@ -195,21 +252,11 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
         mut rest,
         compression,
         mut buffered_bytes,
+        ..
     } = body;
     let mut tally = Tally::default();
     loop {
-        let part = ProduceRequest {
-            topic: topic.clone(),
-            // This format writes any bytes unchanged.
-            key_format: Some(Format::Json),
-            value_format: Format::Json,
-            key_schema: SchemaChoice::default(),
-            value_schema: SchemaChoice::default(),
-            compression,
-            is_async: false,
-            is_converted: false,
-            records,
-        };
+        let part = unchanged(topic, compression, records);
         let enqueue = |part, freed| producers.enqueue(part, freed, deadline);
         let enqueued = if tally.written == 0 {
             let mut freed = buffered_bytes.begin_more();

@@ -175,7 +175,7 @@ fn json_key(mapping: &Mapping, value: Option<&RawValue>) -> Option<Bytes> {
 }
 
 /// Returns a string without its quotes, or a number or boolean as it is written.
-fn text_at(json: &RawValue, pointer: &JsonPointer) -> Option<String> {
+pub(super) fn text_at(json: &RawValue, pointer: &JsonPointer) -> Option<String> {
     let text = json_at(json, pointer)?.get();
     match text.as_bytes().first()? {
         b'"' => serde_json::from_str(text).ok(),

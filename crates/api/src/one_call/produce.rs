@@ -1,5 +1,8 @@
 //! Handles `POST /produce`, which writes one message.
 
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess};
 use serde_json::Map;
@@ -13,11 +16,13 @@ use sluice_http::input::json::{
 };
 use sluice_http::input::repeated::{REPEATED, SeenMembers};
 use sluice_http::openapi::{field_among, fields_absent};
-use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
+use sluice_kafka::transaction::TransactionRequest;
+use sluice_kafka::{Compression, ProduceRequest, ProducerRecord, RecordMetadata};
 use sluice_queues::{SharedClock, add_delay_header};
 
 use crate::prelude::*;
 use crate::produce::body::apply_tombstone;
+use crate::produce::idempotency::{Idempotency, KEY_ERRORS, KeyHeader, sent_key, write_once};
 use crate::produce::schema_choice::{
     FORMAT_RULES, SCHEMA_FORMATS, check_chosen_schemas, choose_schema, require_schema_format,
 };
@@ -28,11 +33,11 @@ operation! {
     /// The response comes when all in-sync replicas have the message. By default, the value is
     /// stored byte for byte as it was sent, and a text key as its text. For several messages in one
     /// request, use `POST /api/topics/{topic}/produce`.
-    PRODUCE: POST "/produce" => serve_here(produce),
+    PRODUCE: POST "/produce" => serve_write(produce),
     effect: WriteOnce,
     audit: Produce,
     when_busy: Refuse(Write),
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, KEY_ERRORS, &[
         SchemaRegistryNotConfigured, SchemaNotFound, SchemaMismatch, TopicNotFound,
         RecordTooLarge, InvalidRecord, KafkaFeatureMissing, InvalidBase64,
         SchemaRegistryUnavailable, ShuttingDown, OutcomeUnknown,
@@ -40,6 +45,7 @@ operation! {
     body_rules: body_rules(),
     openapi: {
         operation_id = "produceOne",
+        params(KeyHeader),
         request_body = ProduceOneRequest,
         responses((status = 200, description = "The message was written", body = ProduceOneResponse)),
     }
@@ -152,28 +158,33 @@ impl Input for ProduceOne {
     }
 }
 
-async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, Problem> {
+async fn produce(request: &mut RequestContext, input: ProduceOne) -> Result<Reply, Problem> {
     let deadline = request.times().work_deadline;
     let topic = input.message.topic.clone();
-    let producers = request.producers(&topic)?;
     let message = input.message;
     check_chosen_schemas(request.caller(), request.state(), &message, deadline).await?;
     let body = input.buffered_bytes;
+    let respond = |written: &RecordMetadata| {
+        Reply::json(&ProduceOneResponse {
+            success: true,
+            topic: ApiTopicName(topic.clone()),
+            partition: written.partition.get(),
+            offset: ApiOffset(written.offset),
+        })
+    };
+    let no_result = || Problem::internal("the producer has returned no result for a message");
+    if let Some(key) = sent_key(request.headers())? {
+        let records = Arc::new(TransactionRequest::of_topic(message));
+        let stored = write_once(request, Idempotency::by_records(key), records, body).await?;
+        let written = stored.positions.first().ok_or_else(no_result)?;
+        return Ok(stored.mark(respond(written)?));
+    }
+    let producers = request.producers(&topic)?;
     let delivery = producers.enqueue(message, body, deadline);
     match delivery.await?.outcomes(deadline).await.first() {
-        Some(Ok(written)) => {
-            let response = ProduceOneResponse {
-                success: true,
-                topic: ApiTopicName(topic),
-                partition: written.partition.get(),
-                offset: ApiOffset(written.offset),
-            };
-            Ok(Reply::json(&response)?.with_record_count(1))
-        }
+        Some(Ok(written)) => Ok(respond(written)?.with_record_count(1)),
         Some(Err(error)) => Err(all_records_failed(&[error], &topic)),
-        None => Err(Problem::internal(
-            "the producer has returned no result for a message",
-        )),
+        None => Err(no_result()),
     }
 }
 
@@ -261,6 +272,7 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     let message = fields.parse()?;
     if let Some(delay) = message.delay_ms {
         add_delay_header(&mut headers, ClusterClock.latest(), delay.millis());
+        record.delay_ms = NonZeroU64::new(delay.millis().as_millis() as u64);
     }
     Ok(ProduceRequest {
         topic: message.topic.0,

@@ -8,6 +8,7 @@
 //! body.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -375,6 +376,7 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                 ClusterClock.latest(),
                 Duration::from_millis(delay.unsigned_abs()),
             );
+            self.record.delay_ms = NonZeroU64::new(delay.unsigned_abs());
         }
         self.body_parser.header_count += headers.len();
         self.record.headers = headers;

@@ -5,12 +5,14 @@
 //! status.rs    returns the results of a request with `async=true`
 //! transactions.rs       writes records in transactions, also together with a commit
 //! transaction_input.rs  parses their records
+//! idempotency.rs  writes the records of a request with an `Idempotency-Key`, for all APIs
 //! body.rs      parses the records without copying them
 //! schema_choice.rs  checks the fields that name schemas
 //! new_schema.rs  registers the schemas that a request brings
 //! ```
 
 pub(crate) mod body;
+pub(crate) mod idempotency;
 pub(crate) mod new_schema;
 mod records;
 pub(crate) mod schema_choice;
@@ -48,6 +50,7 @@ pub(crate) static TRANSACTIONS_API: ApiDefinition = ApiDefinition {
 
 pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     PeerRoute::call::<status::GetStatus>(),
+    PeerRoute::call::<idempotency::WriteOnce>(),
     PeerRoute::call::<transactions::Write>(),
     PeerRoute::call::<transactions::WriteAndCommitInput>(),
     PeerRoute::call::<transactions::LastSequence>(),

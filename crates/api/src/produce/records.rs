@@ -13,6 +13,7 @@ use sluice_api_types::produce::{
 use sluice_calls::problem::{all_records_failed, produced_record, shutting_down};
 use sluice_cluster::LocalId;
 use sluice_http::input::body::parse_body;
+use sluice_kafka::transaction::{KeyHash, TransactionRequest};
 use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;
 use sluice_services::request_log::{MAX_PENDING_TIME, PendingRequest};
@@ -21,6 +22,7 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use super::body::parse;
+use super::idempotency::{Idempotency, KEY_ERRORS, KeyHeader, refuse_key, sent_key, write_once};
 use super::new_schema::NewSchemas;
 use super::schema_choice::{check_chosen_schemas, choose_schema, require_schema_format};
 use crate::prelude::*;
@@ -36,13 +38,15 @@ operation! {
     /// `x-failed-records`, and their entries have an `error`. If no record was written, the
     /// response is an error with the same entries.
     ///
+    /// With an `Idempotency-Key`, the request is safe to repeat, and writes all of its records or none.
+    ///
     /// With `async=true`, the response 202 comes before Kafka has acknowledged the records. Get the
     /// result with `GET /api/produce/status/{requestId}`.
-    PRODUCE: POST "/api/topics/{topic}/produce" => serve_here(produce),
+    PRODUCE: POST "/api/topics/{topic}/produce" => serve_write(produce),
     effect: WriteOnce,
     audit: Produce,
     when_busy: Refuse(Write),
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, KEY_ERRORS, &[
         SchemaRegistryNotConfigured, SchemaNotFound, SchemaRefused, SchemaMismatch, TopicNotFound,
         PartitionNotFound, RecordTooLarge, InvalidRecord, KafkaFeatureMissing, InvalidBase64,
         SchemaRegistryUnavailable, ShuttingDown, OutcomeUnknown,
@@ -53,11 +57,13 @@ operation! {
         params(
             ("topic" = inline(ApiTopicName), Path, description = "The topic"),
             ("x-wait-for-leader" = Option<bool>, Header, nullable = false, description = "With `false`, unsent records fail with `kafka_unavailable` once their partition has been unavailable for a second. By default, they wait until the deadline"),
+            KeyHeader,
         ),
         request_body = ApiProduceRequest,
         responses(
             (status = 200, description = "At least one record was written", body = ProduceResponse, headers(
                 ("x-failed-records" = u32, description = "The number of entries with an `error`. Absent if there are none"),
+                ("Idempotent-Replayed" = bool, description = "Present if an earlier request with this `Idempotency-Key` has written the records"),
             )),
             (status = 202, description = "With `async=true`: the records are queued", body = ProduceAccepted),
         ),
@@ -70,6 +76,7 @@ struct Produce {
     new_schemas: NewSchemas,
     buffered_bytes: Reservation,
     waits_for_leader: bool,
+    key: Option<KeyHash>,
 }
 
 fn waits_for_leader(request: &RequestContext) -> Result<bool, Problem> {
@@ -113,11 +120,15 @@ impl Input for Produce {
             is_converted: false,
             records: body.records,
         };
+        if records.is_async {
+            refuse_key(request.headers(), "with async=true: leave one of them out")?;
+        }
         Ok(Self {
             new_schemas: NewSchemas::new(body.new_schemas, &records)?,
             records,
             buffered_bytes,
             waits_for_leader: waits_for_leader(request)?,
+            key: sent_key(request.headers())?,
         })
     }
 
@@ -130,11 +141,10 @@ impl Input for Produce {
     }
 }
 
-async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Problem> {
+async fn produce(request: &mut RequestContext, input: Produce) -> Result<Reply, Problem> {
     let state = request.state();
     let deadline = request.times().work_deadline;
     let topic = input.records.topic.clone();
-    let producers = request.producers(&topic)?;
     let mut records = input.records;
     let body = input.buffered_bytes;
     check_chosen_schemas(request.caller(), state, &records, deadline).await?;
@@ -142,6 +152,13 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
         .new_schemas
         .register(request, &mut records, &body)
         .await?;
+    if let Some(key) = input.key {
+        let records = Arc::new(TransactionRequest::of_topic(records));
+        let stored = write_once(request, Idempotency::by_records(key), records, body).await?;
+        let outcomes = Vec::from_iter(stored.positions.iter().copied().map(Ok));
+        return Ok(stored.mark(produce_response(&outcomes, &topic)?));
+    }
+    let producers = request.producers(&topic)?;
     let record_count = records.records.len();
     let async_request = if records.is_async {
         Some(register_request(state, request.caller(), record_count)?)

@@ -108,6 +108,12 @@ impl TransactionRecords {
         Ok(())
     }
 
+    /// Returns the topic of each record, in the order of the request.
+    pub(super) fn topic_of_each(&self) -> impl Iterator<Item = &TopicName> {
+        let order = self.request.order.iter();
+        order.map(|(index, _)| &self.request.topics[*index].topic)
+    }
+
     pub(super) fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             write: self
@@ -159,7 +165,7 @@ impl TransactionRecords {
     }
 }
 
-fn attached_records<'a>(call: &Call<'a>) -> Result<&'a AttachedRecords, Problem> {
+pub(super) fn attached_records<'a>(call: &Call<'a>) -> Result<&'a AttachedRecords, Problem> {
     call.attached
         .ok_or_else(|| Problem::internal("a call has no attached records"))
 }

@@ -11,6 +11,7 @@ use sluice_http::openapi::fields_absent;
 use sluice_kafka::transaction::{TransactionOutcome, Writer};
 
 use super::body::BodyShape;
+use super::idempotency::{Idempotency, KeyHeader, refuse_key, sent_key, write_once};
 use super::transaction_input::{TransactionRecords, transactions};
 use crate::prelude::*;
 use crate::sessions::ToSession;
@@ -37,12 +38,12 @@ operation! {
     /// The records are one Kafka transaction. If one of them is wrong, none is written, and the error
     /// has its index as `record`.
     ///
-    /// With `writer` and `sequence`, the request is safe to repeat at any node after any failure.
-    /// Without them, a repetition writes the records again.
+    /// With an `Idempotency-Key`, or with `writer` and `sequence`, the request is safe to repeat at any
+    /// node after any failure. Without them, a repetition writes the records again.
     TRANSACTION: POST "/api/transactions" => serve_routed(write),
     call: Write,
     audit: Transaction,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[OutOfSequence]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[OutOfSequence, IdempotencyKeyReused]],
     query: TransactionQuery,
     body_rules: json!({"anyOf": [
         fields_absent(&["writer", "sequence"]),
@@ -50,6 +51,7 @@ operation! {
     ]}),
     openapi: {
         operation_id = "transaction",
+        params(KeyHeader),
         request_body = ApiTransaction,
         responses((status = 200, description = "The records were written, by this request or an earlier one", body = TransactionResponse)),
     }
@@ -100,10 +102,10 @@ fn writer_of(name: ApiWriterName, request: &RequestContext) -> Writer {
     }
 }
 
-/// The node that serves a writer, if the request has one. All others are served by their entry node,
-/// because only the requests of writers are safe to repeat.
+/// The node that serves a writer or a lane of keys, if the request has one. All others are served by
+/// their entry node, because they are not safe to repeat.
 #[derive(Serialize, Deserialize)]
-pub(super) struct WriterNode(Option<String>);
+pub(super) struct WriterNode(pub(super) Option<String>);
 
 impl WriterNode {
     fn of(writer: Option<&Writer>) -> Self {
@@ -144,6 +146,20 @@ async fn write(request: &mut RequestContext) -> Result<Reply, Problem> {
     };
     let check = |fields: &mut Fields<WriterFields>| fields.require_together("writer", "sequence");
     let (records, fields) = TransactionRecords::parse(request, shape, check).await?;
+    if fields.writer.is_some() {
+        refuse_key(
+            request.headers(),
+            "together with writer: leave one of them out",
+        )?;
+    }
+    if let Some(key) = sent_key(request.headers())? {
+        let body = request.attached_records()?.buffered_bytes.begin_more();
+        let topics = Vec::from_iter(records.topic_of_each().cloned());
+        let idempotency = Idempotency::by_records(key);
+        let stored = write_once(request, idempotency, records.request, body).await?;
+        let outcome = TransactionOutcome::Written(stored.positions.clone());
+        return Ok(stored.mark(respond(&outcome, topics.iter(), None)?.into()));
+    }
     let writer = fields.writer.map(|name| writer_of(name, request));
     let sequence = fields
         .sequence
@@ -197,7 +213,7 @@ impl OwnerCall for Write {
         }
         transactions(here.node, here.call, &[])?.count(result.as_ref().map_err(Some));
         let outcome = result.map_err(Problem::from)?;
-        respond(&outcome, &self.records, None)
+        respond(&outcome, self.records.topic_of_each(), None)
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
@@ -221,6 +237,10 @@ async fn write_and_commit(request: &mut RequestContext) -> Result<Reply, Problem
     };
     let (records, CursorField { cursor }) =
         TransactionRecords::parse(request, shape, |_| {}).await?;
+    refuse_key(
+        request.headers(),
+        "here: the cursor makes this request safe to repeat",
+    )?;
     let write = WriteAndCommitInput { cursor, records };
     Ok(request.call_owner(to, write).await?.into())
 }
@@ -292,7 +312,7 @@ impl OwnerCall for WriteAndCommitInput {
             }
             _ => self.cursor.clone(),
         };
-        respond(&outcome, &self.records, Some(cursor))
+        respond(&outcome, self.records.topic_of_each(), Some(cursor))
     }
 
     fn payload(output: &mut Self::Output) -> Option<&mut Payload> {
@@ -300,18 +320,13 @@ impl OwnerCall for WriteAndCommitInput {
     }
 }
 
-fn respond(
+fn respond<'a>(
     outcome: &TransactionOutcome,
-    records: &TransactionRecords,
+    topics: impl Iterator<Item = &'a TopicName>,
     cursor: Option<String>,
 ) -> Result<Payload, Problem> {
     let offsets = match outcome {
         TransactionOutcome::Written(written) => {
-            let request = &records.request;
-            let topics = request
-                .order
-                .iter()
-                .map(|(index, _)| &request.topics[*index].topic);
             let entry = |(written, topic): (&_, _)| produced_record(&Ok(*written), topic);
             Some(written.iter().zip(topics).map(entry).collect::<Vec<_>>())
         }

@@ -9,7 +9,8 @@ use serde_json::value::RawValue;
 
 use super::errors::v3_body;
 use super::input::{Bounded, invalid_body};
-use super::records::write_each;
+use super::records::{write_all_once, write_each};
+use super::writing::idempotency;
 use crate::prelude::*;
 
 const MAX_ID_LENGTH: usize = 80;
@@ -92,16 +93,27 @@ fn split(body: &[u8], max_records: usize) -> Result<(Vec<String>, Vec<Bytes>), P
     Ok((ids, texts))
 }
 
-pub(super) async fn produce(request: &RequestContext, batch: Batch) -> Result<Reply, Problem> {
+pub(super) async fn produce(request: &mut RequestContext, batch: Batch) -> Result<Reply, Problem> {
     let Batch {
         topic,
         body,
         buffered,
     } = batch;
     let (ids, texts) = split(&body, request.state().config.limits.produce_records)?;
+    let idempotency = idempotency(request, &body, &buffered, || json!("v3 batch")).await?;
     // The texts take its place in the reservation.
     drop(body);
-    let results = write_each(request, &topic, texts, buffered.begin_more()).await;
+    let (results, stored) = match idempotency {
+        Some(idempotency) => {
+            let writing = write_all_once(request, idempotency, &topic, texts, buffered);
+            let (described, stored) = writing.await?;
+            (described.into_iter().map(Ok).collect(), Some(stored))
+        }
+        None => (
+            write_each(request, &topic, texts, buffered.begin_more()).await,
+            None,
+        ),
+    };
     let mut successes = Vec::new();
     let mut failures = Vec::new();
     for (id, result) in ids.into_iter().zip(results) {
@@ -117,7 +129,9 @@ pub(super) async fn produce(request: &RequestContext, batch: Batch) -> Result<Re
         ("successes", successes),
         ("failures", failures),
     ]))?;
-    Ok(reply
-        .with_status(StatusCode::MULTI_STATUS)
-        .with_record_count(written))
+    let reply = reply.with_status(StatusCode::MULTI_STATUS);
+    Ok(match stored {
+        Some(stored) => stored.mark(reply),
+        None => reply.with_record_count(written),
+    })
 }

@@ -23,10 +23,11 @@ use super::errors::{Numbered, REFUSED, RETRIABLE};
 use super::input::{Bounded, Lenient, PartitionNumber, invalid_body, path_partition, sent_format};
 use super::source::{Source, find_refusal};
 use super::writing::{
-    Encoding, Header, can_pass, check_subject, convert, converter, decode_headers, payload_bytes,
-    send,
+    Encoding, Header, can_pass, check_subject, convert, converter, decode_headers, idempotency,
+    payload_bytes, send, send_once,
 };
 use crate::prelude::*;
+use crate::produce::idempotency::Idempotency;
 
 #[derive(Deserialize)]
 struct Body<'a> {
@@ -79,6 +80,7 @@ pub(super) struct Produce {
     records: Vec<ProducerRecord>,
     sources: [Source; 2],
     buffered: Reservation,
+    idempotency: Option<Idempotency>,
 }
 
 impl Input for Produce {
@@ -87,6 +89,8 @@ impl Input for Produce {
         let partition = path_partition(request)?;
         let (body, mut buffered) = request.read_records().await?;
         let format = sent_format(request.headers());
+        let settings = || json!(["v2", format, partition]);
+        let idempotency = idempotency(request, &body, &buffered, settings).await?;
         let server = request.state().config.rest_proxy.effective_server();
         let name = topic.clone();
         let part_records = request.state().config.limits.produce_records;
@@ -103,6 +107,7 @@ impl Input for Produce {
             records,
             sources,
             buffered,
+            idempotency,
         })
     }
 
@@ -267,7 +272,10 @@ struct SchemaIds {
     value_schema_id: Option<u32>,
 }
 
-pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Problem> {
+pub(super) async fn produce(
+    request: &mut RequestContext,
+    input: Produce,
+) -> Result<Reply, Problem> {
     let Produce {
         topic,
         mut records,
@@ -305,7 +313,15 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     }
     // The producers count the records from here on.
     drop(converter);
-    let outcomes = send(request, &topic, records, input.buffered).await?;
+    let mut stored = None;
+    let outcomes = match input.idempotency {
+        Some(idempotency) => {
+            let sending = send_once(request, idempotency, &topic, records, input.buffered);
+            let positions = &stored.insert(sending.await?).positions;
+            positions.iter().copied().map(Ok).collect()
+        }
+        None => send(request, &topic, records, input.buffered).await?,
+    };
     let config = &request.state().config;
     let server = config.rest_proxy.effective_server();
     let has_many = outcomes.len() > config.limits.produce_records;
@@ -370,7 +386,10 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
         }
         RestServer::Confluent | RestServer::Karapace => with_entries(Some(schemas))?,
     };
-    Ok(response.with_record_count(written))
+    Ok(match stored {
+        Some(stored) => stored.mark(response),
+        None => response.with_record_count(written),
+    })
 }
 
 /// Returns whether a client of Strimzi's bridge expects no entries.

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use sluice_calls::problem::{kafka_timeout, record_problem};
 use sluice_formats::{SchemaError, SchemaId, SchemaRef, needs_schema};
 use sluice_http::input::record_stream::RecordStream;
-use sluice_kafka::{Converter, ProduceRequest, ProducerRecord};
+use sluice_kafka::{Converter, ProduceRequest, ProducerRecord, RecordMetadata};
 use sluice_runtime::Deadline;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,10 +24,11 @@ use super::input::{
 };
 use super::source::{Source, find_refusal};
 use super::writing::{
-    Encoding, Header, check_subject, convert, converter, decode_headers, payload_bytes, send,
-    unusable_schema,
+    Encoding, Header, check_subject, convert, converter, decode_headers, idempotency,
+    payload_bytes, send, send_once, unusable_schema,
 };
 use crate::prelude::*;
+use crate::produce::idempotency::{Idempotency, Stored, refuse_key};
 use crate::produce::schema_choice::is_own_subject;
 
 /// How long a stream may be silent between two records.
@@ -85,6 +86,10 @@ impl Input for Produce {
         let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
         let is_full_duplex = request.state().config.rest_proxy.full_duplex;
         if is_chunked && is_full_duplex && RecordStream::can_read(request.headers()) {
+            refuse_key(
+                request.headers(),
+                "with a stream of records: send the body with a Content-Length",
+            )?;
             return Ok(Self { topic, body: None });
         }
         let body = request.read_records().await.map_err(|mut problem| {
@@ -108,8 +113,8 @@ impl Input for Produce {
 }
 
 pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, Problem> {
-    let input: Produce = sluice_http::routing::parse(&mut request).await?;
-    let Some((body, buffered)) = &input.body else {
+    let mut input: Produce = sluice_http::routing::parse(&mut request).await?;
+    let Some((body, buffered)) = input.body.take() else {
         let stream = RecordStream::open(request).await?;
         let (lines, parts) = mpsc::channel(1);
         let streaming = async move {
@@ -123,7 +128,7 @@ pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, 
         return Ok(Reply::new(JSON, "").with_parts(parts));
     };
     let mut splitter = Splitter::default();
-    splitter.buffer.extend_from_slice(body);
+    splitter.buffer.extend_from_slice(&body);
     let max_records = request.state().config.limits.produce_records;
     let texts = splitter.take_objects(max_records);
     splitter.check_end().map_err(|problem| {
@@ -135,6 +140,18 @@ pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, 
     })?;
     if texts.is_empty() {
         return Err(invalid_field("body", "must have a record"));
+    }
+    if let Some(idempotency) = idempotency(&request, &body, &buffered, || json!("v3")).await? {
+        drop((body, splitter));
+        let writing = write_all_once(&mut request, idempotency, &input.topic, texts, buffered);
+        let result = writing.await.map(|(described, stored)| {
+            let lines =
+                Vec::from_iter(described.into_iter().map(|it| success_line(it).to_string()));
+            // Every JSON response gets its last line break when it is sent.
+            stored.mark(Reply::new(JSON, lines.join("\r\n") + "\r"))
+        });
+        request.leave_window(&result);
+        return result;
     }
     let (mut lines, written) = write(&request, &input.topic, texts, buffered.begin_more()).await;
     // Every JSON response gets its last line break when it is sent.
@@ -251,6 +268,11 @@ impl Splitter {
     }
 }
 
+fn success_line(mut described: Value) -> Value {
+    described["error_code"] = 200.into();
+    described
+}
+
 /// Writes records. Returns a line for each, and how many were written.
 async fn write(
     request: &RequestContext,
@@ -262,10 +284,9 @@ async fn write(
     let mut written = 0;
     for result in write_each(request, topic, texts, buffered).await {
         let line = match result {
-            Ok(mut line) => {
+            Ok(described) => {
                 written += 1;
-                line["error_code"] = 200.into();
-                line
+                success_line(described)
             }
             Err(problem) => v3_body(&problem),
         };
@@ -274,19 +295,19 @@ async fn write(
     (lines, written)
 }
 
-/// Writes records, and describes each one that was written.
-pub(super) async fn write_each(
+/// Parses and converts records. Returns each with the descriptions of its key and value.
+async fn prepare_each(
     request: &RequestContext,
     topic: &TopicName,
     texts: Vec<Bytes>,
-    buffered: Reservation,
-) -> Vec<Result<Value, Problem>> {
+    buffered: &Reservation,
+) -> Vec<Result<(ProducerRecord, [Value; 2]), Problem>> {
     let used_bytes = texts.iter().map(|text| text.len() as u64).sum();
     let mut batch = Batch {
         request,
         topic,
-        buffered: &buffered,
-        converter: converter(request, topic, &buffered, used_bytes),
+        buffered,
+        converter: converter(request, topic, buffered, used_bytes),
         versions: HashMap::new(),
         version_numbers: HashMap::new(),
         refused_ids: HashMap::new(),
@@ -298,16 +319,45 @@ pub(super) async fn write_each(
         parsed.push(batch.parse(text).await);
     }
     batch.convert_all(&mut parsed).await;
-    let mut records = Vec::new();
     let mut prepared = Vec::new();
     for converted in parsed {
-        prepared.push(batch.admit(converted).await.map(|(record, parts)| {
+        prepared.push(batch.admit(converted).await);
+    }
+    prepared
+}
+
+fn describe(
+    request: &RequestContext,
+    topic: &TopicName,
+    record: RecordMetadata,
+    [key, value]: [Value; 2],
+) -> Value {
+    json!({
+        "cluster_id": request.path_param("cluster"),
+        "topic_name": topic,
+        "partition_id": record.partition,
+        "offset": record.offset,
+        "timestamp": record.timestamp.and_then(Timestamp::rfc3339).map(|it| it.to_string()),
+        "key": key,
+        "value": value,
+    })
+}
+
+/// Writes records, and describes each one that was written.
+pub(super) async fn write_each(
+    request: &RequestContext,
+    topic: &TopicName,
+    texts: Vec<Bytes>,
+    buffered: Reservation,
+) -> Vec<Result<Value, Problem>> {
+    let mut records = Vec::new();
+    let mut prepared = Vec::new();
+    for result in prepare_each(request, topic, texts, &buffered).await {
+        prepared.push(result.map(|(record, parts)| {
             records.push(record);
             parts
         }));
     }
-    // The producers count the records from here on.
-    drop(batch);
     let mut outcomes = if records.is_empty() {
         Ok(Vec::new().into_iter())
     } else {
@@ -317,23 +367,41 @@ pub(super) async fn write_each(
     };
     let mut results = Vec::new();
     for parts in prepared {
-        let result = parts.and_then(|[key, value]| {
+        let result = parts.and_then(|parts| {
             let outcome = outcomes.as_mut().map_err(|problem| problem.clone())?.next();
             let outcome = outcome.ok_or_else(|| Problem::internal("a record has no outcome"))?;
             let record = outcome.map_err(|error| record_problem(&error, topic))?;
-            Ok(json!({
-                "cluster_id": request.path_param("cluster"),
-                "topic_name": topic,
-                "partition_id": record.partition,
-                "offset": record.offset,
-                "timestamp": record.timestamp.and_then(Timestamp::rfc3339).map(|it| it.to_string()),
-                "key": key,
-                "value": value,
-            }))
+            Ok(describe(request, topic, record, parts))
         });
         results.push(result);
     }
     results
+}
+
+/// Writes the records of a request with an idempotency key, all or none, and describes each.
+///
+/// # Errors
+/// That of the first record that is refused, or that of the write.
+pub(super) async fn write_all_once(
+    request: &mut RequestContext,
+    idempotency: Idempotency,
+    topic: &TopicName,
+    texts: Vec<Bytes>,
+    buffered: Reservation,
+) -> Result<(Vec<Value>, Stored), Problem> {
+    let prepared = prepare_each(request, topic, texts, &buffered).await;
+    let prepared = prepared.into_iter().enumerate().map(|(index, result)| {
+        result.map_err(|mut problem| {
+            let cause = &problem.detail;
+            problem.detail = format!("No record was written. Record {index}: {cause}").into();
+            problem
+        })
+    });
+    let (records, parts): (Vec<_>, Vec<_>) = prepared.collect::<Result<_, _>>()?;
+    let stored = send_once(request, idempotency, topic, records, buffered).await?;
+    let written = stored.positions.iter().zip(parts);
+    let described = written.map(|(record, parts)| describe(request, topic, *record, parts));
+    Ok((described.collect(), stored))
 }
 
 /// What the records that are sent together share.

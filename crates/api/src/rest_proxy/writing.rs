@@ -4,11 +4,15 @@
 
 mod json_key;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::Deserialize;
 use sluice_formats::{
     JsonDialect, SchemaChoice, SchemaError, SchemaId, SchemaRef, Serializer, decode_base64,
 };
+use sluice_http::input::body::parse_body;
+use sluice_kafka::transaction::TransactionRequest;
 use sluice_kafka::{
     Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome, RefusedRecords,
 };
@@ -19,6 +23,7 @@ use super::errors::Numbered;
 use super::input::Bounded;
 use crate::ingest::retry_while_full;
 use crate::prelude::*;
+use crate::produce::idempotency::{Idempotency, Stored, sent_key, write_once};
 
 /// Strimzi names a header by `key`, and version 3 by `name`.
 #[derive(Deserialize)]
@@ -173,19 +178,18 @@ pub(super) fn payload_bytes(record: &ProducerRecord) -> usize {
     record.key.iter().chain(&record.value).map(Bytes::len).sum()
 }
 
-/// Sends converted records, and waits for their outcomes. The other servers do not limit the number
-/// of records, so more than `limits.produce_records` are sent in parts, one after another.
-pub(super) async fn send(
+/// Gives records the partition that the replaced server would choose, if that is not Kafka's usual one.
+async fn choose_partitions(
     request: &RequestContext,
     topic: &TopicName,
-    mut records: Vec<ProducerRecord>,
-    mut buffered: Reservation,
-) -> Result<Vec<RecordOutcome>, Problem> {
-    let producers = request.producers(topic)?;
-    let deadline = request.times().work_deadline;
+    records: &mut [ProducerRecord],
+) -> Result<(), Problem> {
     if request.state().config.rest_proxy.effective_server() == RestServer::Karapace {
+        let producers = request.producers(topic)?;
         // librdkafka's default partitioner, `consistent_random`.
-        let count = producers.partition_count(topic, deadline).await?;
+        let count = producers
+            .partition_count(topic, request.times().work_deadline)
+            .await?;
         for record in records
             .iter_mut()
             .filter(|record| record.partition.is_none())
@@ -199,7 +203,15 @@ pub(super) async fn send(
             record.partition = number.and_then(|number| Partition::new(number.cast_signed()).ok());
         }
     }
-    let part_of = |records| ProduceRequest {
+    Ok(())
+}
+
+fn of_converted(
+    request: &RequestContext,
+    topic: &TopicName,
+    records: Vec<ProducerRecord>,
+) -> ProduceRequest {
+    ProduceRequest {
         topic: topic.clone(),
         key_format: Some(Format::Json),
         value_format: Format::Json,
@@ -209,7 +221,50 @@ pub(super) async fn send(
         is_async: false,
         is_converted: true,
         records,
+    }
+}
+
+/// Writes the converted records of a request with an idempotency key, all or none.
+pub(super) async fn send_once(
+    request: &mut RequestContext,
+    idempotency: Idempotency,
+    topic: &TopicName,
+    mut records: Vec<ProducerRecord>,
+    buffered: Reservation,
+) -> Result<Stored, Problem> {
+    choose_partitions(request, topic, &mut records).await?;
+    let records = TransactionRequest::of_topic(of_converted(request, topic, records));
+    write_once(request, idempotency, Arc::new(records), buffered).await
+}
+
+/// Returns the key of a request, if it has one. Its content is the body, and what else decides its
+/// records. The converted records would differ when their subject gets a new version.
+pub(super) async fn idempotency(
+    request: &RequestContext,
+    body: &Bytes,
+    buffered: &Reservation,
+    settings: impl FnOnce() -> Value,
+) -> Result<Option<Idempotency>, Problem> {
+    let Some(key) = sent_key(request.headers())? else {
+        return Ok(None);
     };
+    let settings = settings().to_string();
+    let hash = move |body: &Bytes| Ok(Idempotency::by_parts(key, &[settings.as_bytes(), body]));
+    parse_body(body.clone(), buffered, hash).await.map(Some)
+}
+
+/// Sends converted records, and waits for their outcomes. The other servers do not limit the number
+/// of records, so more than `limits.produce_records` are sent in parts, one after another.
+pub(super) async fn send(
+    request: &RequestContext,
+    topic: &TopicName,
+    mut records: Vec<ProducerRecord>,
+    mut buffered: Reservation,
+) -> Result<Vec<RecordOutcome>, Problem> {
+    let producers = request.producers(topic)?;
+    let deadline = request.times().work_deadline;
+    choose_partitions(request, topic, &mut records).await?;
+    let part_of = |records| of_converted(request, topic, records);
     let enqueue = |records, freed| producers.enqueue(part_of(records), freed, deadline);
     let part_records = request.state().config.limits.produce_records;
     if records.len() <= part_records {

@@ -25,6 +25,7 @@ impl From<Limit> for Problem {
             | Limit::LargeBodies
             | Limit::ProduceBufferBytes
             | Limit::AsyncResultBytes
+            | Limit::IdempotencyBytes
             | Limit::InflightResponseBytes
             | Limit::LargeBatches
             | Limit::Conversions
@@ -316,6 +317,10 @@ impl From<sluice_kafka::Error> for Problem {
                 };
                 Self::new(Code::OutOfSequence, detail).with("sequence", last)
             }
+            Error::KeyReused => Self::new(
+                Code::IdempotencyKeyReused,
+                "A request with this Idempotency-Key and other content was written, and this one was not: repeat that request unchanged, or use a new key.",
+            ),
             Error::TransactionsUnavailable(reason) => Self::new(
                 Code::TransactionsUnavailable,
                 format!("Kafka cannot run transactions, and nothing was written: {reason}."),

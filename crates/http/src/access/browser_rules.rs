@@ -35,7 +35,7 @@ const METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE";
 
 /// The headers of a response that pages can read, besides those that they always can.
 const EXPOSED_HEADERS: &str =
-    "allow, retry-after, x-failed-records, x-partial-search, x-request-id";
+    "allow, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id";
 
 /// How many seconds a browser remembers that a page is allowed. Chromium limits this to two hours.
 const PREFLIGHT_MAX_AGE: &str = "7200";

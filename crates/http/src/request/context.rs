@@ -38,14 +38,12 @@ use crate::route::{Effect, Entrance, PortKind, Route};
 use crate::state::AppState;
 use sluice_calls::memory::{BodyReservation, MAX_CONTROL_BODY_BYTES};
 use sluice_calls::overload::Gate;
-use sluice_calls::problem::{Code, Problem, body_too_large, invalid_field, timed_out};
+use sluice_calls::problem::{Code, Problem, body_too_large, timed_out};
 
 /// The header with the id of a request. The id stays the same when the request is forwarded.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The header with the client's trace context.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// A client that sends this header expects that a repeated request writes nothing.
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// The input, the time limits and the routing state of one request.
 pub struct RequestContext {
@@ -331,10 +329,6 @@ impl RequestContext {
     /// # Errors
     /// Those of [`read_any_body`](Self::read_any_body), and if the body is not declared as JSON.
     pub async fn read_records(&mut self) -> Result<(Bytes, Reservation), Problem> {
-        if self.http.headers().contains_key(IDEMPOTENCY_KEY) {
-            let message = "is not supported. For a write that is safe to repeat, send writer and sequence in the body of POST /api/transactions";
-            return Err(invalid_field(IDEMPOTENCY_KEY, message));
-        }
         let charset = Charset::declared(self.http.headers())?;
         let mut body = self.read_any_body(Some(charset)).await?;
         if !body.bytes.is_empty() {
@@ -424,11 +418,16 @@ impl RequestContext {
     /// Those of [`read_records`](Self::read_records).
     pub async fn attach_records(&mut self) -> Result<(), Problem> {
         let (json, buffered_bytes) = self.read_records().await?;
-        self.attached_records = Some(AttachedRecords {
+        self.attach(AttachedRecords {
             json,
             buffered_bytes,
         });
         Ok(())
+    }
+
+    /// Keeps these records for another node, in place of any earlier ones.
+    pub fn attach(&mut self, records: AttachedRecords) {
+        self.attached_records = Some(records);
     }
 
     /// Returns the records that are [attached](Self::attach_records) to the request.

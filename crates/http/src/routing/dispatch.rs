@@ -6,6 +6,7 @@ use sluice_access_rules::RequiredRights;
 use sluice_calls::problem::Problem;
 use sluice_calls::{TimeLimit, Work};
 use sluice_types::ConsumerId;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout_at;
 
 use crate::reply::Reply;
@@ -88,7 +89,31 @@ pub async fn serve_here<I: Input>(
         let running = pin!(run(&request, input));
         timeout_at(request.times().client_deadline, running).await
     };
-    let result = finished.unwrap_or_else(|_| Err(request.timeout_problem()));
-    request.leave_window(&result);
-    result
+    request.end_with(finished)
+}
+
+/// Like [`serve_here`], for a handler that writes records. With an idempotency key, it makes a call
+/// to another node.
+///
+/// # Errors
+/// If the request is refused, or its handler fails or runs out of time.
+pub async fn serve_write<I: Input>(
+    mut request: RequestContext,
+    write: impl AsyncFnOnce(&mut RequestContext, I) -> Result<Reply, Problem>,
+) -> Result<Reply, Problem> {
+    let input = parse(&mut request).await?;
+    let deadline = request.times().client_deadline;
+    let finished = timeout_at(deadline, pin!(write(&mut request, input))).await;
+    request.end_with(finished)
+}
+
+impl RequestContext {
+    fn end_with(
+        &mut self,
+        finished: Result<Result<Reply, Problem>, Elapsed>,
+    ) -> Result<Reply, Problem> {
+        let result = finished.unwrap_or_else(|_| Err(self.timeout_problem()));
+        self.leave_window(&result);
+        result
+    }
 }

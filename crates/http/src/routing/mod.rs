@@ -15,5 +15,5 @@ mod admission;
 mod dispatch;
 mod owner_calls;
 
-pub use dispatch::{Input, NoParameters, parse, serve_here};
+pub use dispatch::{Input, NoParameters, parse, serve_here, serve_write};
 pub use owner_calls::serve_routed;

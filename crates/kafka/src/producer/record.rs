@@ -1,9 +1,11 @@
 //! Defines the records that a request writes, and their outcomes.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sluice_formats::{
     CachedSchemaRegistry, MissingSchema, SchemaChoice, SchemaMismatch, SerializeError, Serializer,
     needs_schema,
@@ -35,6 +37,8 @@ pub struct ProducerRecord {
     pub headers: RecordHeaders,
     /// Whether the record is written even if it has neither a key nor a value.
     pub may_be_empty: bool,
+    /// The delay that the client has asked for, if the node has added the last header for it.
+    pub delay_ms: Option<NonZeroU64>,
 }
 
 impl ProducerRecord {
@@ -116,7 +120,7 @@ pub(super) fn trace_cost(span: &TraceSpan, records: usize) -> u64 {
 }
 
 /// The partition, offset and timestamp of a record that all in-sync replicas have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordMetadata {
     pub partition: Partition,
     pub offset: Offset,

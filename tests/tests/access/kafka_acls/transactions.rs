@@ -1,12 +1,12 @@
 //! Tests the ACLs that transactions need. They are those of the role's Kafka user.
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::AclOperation::{Create, Read, Write};
+use sluice_tests::kafka::AclOperation::{Create, DescribeConfigs, Read, Write};
 use sluice_tests::kafka::Resource;
 use sluice_tests::{AccessFile, unique};
 
 use super::{PASSWORD, expect_denied, kafka, node_builder};
-use crate::transactions::{expect_values, transaction};
+use crate::transactions::{expect_values, keys, transaction};
 
 #[tokio::test]
 async fn each_missing_acl_is_named() {
@@ -59,5 +59,14 @@ async fn each_missing_acl_is_named() {
         allow(user, operation, resource).await;
     }
     transaction(&client, numbered).await.expect(200);
-    expect_values(kafka, &topic, &["1", "2"]).await;
+
+    // For keys, only the node's own user needs more.
+    let denied = expect_denied(keys::write(&client, &topic, 3).await);
+    assert!(denied.str_field("detail").contains("__sluice-keys"));
+    for operation in [Create, DescribeConfigs, Read, Write] {
+        allow("alice", operation, Resource::Topic("__sluice-keys")).await;
+    }
+    let first = keys::write(&client, &topic, 3).await.expect(200);
+    keys::expect_replay(keys::write(&client, &topic, 3).await, &first);
+    expect_values(kafka, &topic, &["1", "2", "3"]).await;
 }

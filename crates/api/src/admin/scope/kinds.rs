@@ -98,6 +98,7 @@ pub(super) fn is_for_teams(kind: AlertKind) -> bool {
         | NodeNearlyFull
         | StreamsNearLimit
         | StreamsBehind
+        | IdempotencyMemoryLow
         | CredentialsRefused
         | AccessFileRejected
         | IssuerUnreachable

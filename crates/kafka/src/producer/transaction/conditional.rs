@@ -9,6 +9,7 @@
 //!                          └─▶ an unchanged offset ──▶ same broker? ─▶ abort
 //! ```
 
+use std::borrow::Borrow;
 use std::time::Duration;
 
 use rdkafka::consumer::ConsumerGroupMetadata;
@@ -20,12 +21,16 @@ use sluice_types::{Offset, OffsetAndMetadata, PartitionMap, Partitions};
 use super::producer::{
     Failure, GroupOffsets, TransactionRecord, TransactionalProducer, step_deadline,
 };
+use super::writer::writers_partition;
 use crate::AclOperation::Read;
 use crate::client::{NeededAcl, commit_list, ffi, partition_list, to_commits};
 use crate::{Error, RecordMetadata};
 
 /// The pauses between two reads, while a transaction is being completed.
 const READ_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+
+/// The most groups whose commits a producer remembers.
+const MAX_KNOWN_GROUPS: usize = 1000;
 
 /// The committed offsets of a group.
 pub(crate) type Commits = PartitionMap<OffsetAndMetadata>;
@@ -48,6 +53,24 @@ pub struct ConditionalCommit {
     pub(crate) decide: Decide,
 }
 
+impl ConditionalCommit {
+    /// Returns the commit for the group of a writer or a lane, to which only producers with the id of
+    /// this one commit.
+    pub(super) fn without_members(
+        producer: &mut TransactionalProducer,
+        group: &str,
+        decide: Decide,
+    ) -> Self {
+        Self {
+            group: group.to_owned(),
+            member: None,
+            partitions: [writers_partition()].into_iter().collect(),
+            known: producer.known_commits.remove(group),
+            decide,
+        }
+    }
+}
+
 /// The result of a [`ConditionalCommit`].
 pub struct ConditionalResult {
     /// The group's commits afterwards.
@@ -63,6 +86,28 @@ impl TransactionalProducer {
         records: &[TransactionRecord],
         commit: &ConditionalCommit,
         deadline: Deadline,
+    ) -> Result<ConditionalResult, Failure> {
+        self.run_conditional_with(records, commit, deadline, |_, _| Ok(()))
+    }
+
+    /// Keeps the result of a commit [without members](ConditionalCommit::without_members), which
+    /// saves the next one a read.
+    pub(super) fn remember(&mut self, commit: ConditionalCommit, result: &ConditionalResult) {
+        if self.known_commits.len() >= MAX_KNOWN_GROUPS {
+            self.known_commits.clear();
+        }
+        let commits = result.commits.clone();
+        self.known_commits.insert(commit.group, commits);
+    }
+
+    /// Like [`run_conditional`](Self::run_conditional), and commits only if `before_commit`
+    /// succeeds. That gets the positions of the records, and its deadline.
+    pub(super) fn run_conditional_with(
+        &self,
+        records: &[impl Borrow<TransactionRecord>],
+        commit: &ConditionalCommit,
+        deadline: Deadline,
+        before_commit: impl FnOnce(&[RecordMetadata], Deadline) -> Result<(), Error>,
     ) -> Result<ConditionalResult, Failure> {
         let step = step_deadline(deadline);
         let (mut commits, mut offsets) = match commit.known.clone() {
@@ -87,12 +132,14 @@ impl TransactionalProducer {
             member: commit.member.as_ref(),
             offsets: commit_list(&offsets)?,
         };
-        let written = Some(self.begin_and_send(records, Some(&sent), step)?);
+        let positions = self.begin_and_send(records, Some(&sent), step)?;
         if needs_read {
             self.check_coordinator(step)?;
         }
+        before_commit(&positions, step)?;
         self.commit(deadline)?;
         commits.append(offsets);
+        let written = Some(positions);
         Ok(ConditionalResult { commits, written })
     }
 
@@ -144,7 +191,8 @@ impl TransactionalProducer {
             member: None,
             offsets: commit_list(&first.map(|(at, it)| (at, it.clone())).collect())?,
         };
-        self.begin_and_send(&[], Some(&sent), step)?;
+        let no_records: &[TransactionRecord] = &[];
+        self.begin_and_send(no_records, Some(&sent), step)?;
         self.check_coordinator(step)?;
         self.abort(step)
     }

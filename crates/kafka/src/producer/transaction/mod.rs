@@ -3,6 +3,7 @@
 //! ```text
 //!   transactions.rs  checks and serializes all records first; has a pool for each Kafka user
 //!   writer.rs        stores the sequence number of a writer together with its records
+//!   keys/            lets the requests with idempotency keys share transactions
 //!   pool.rs          lends a producer to each transaction, repeats it, replaces failed producers
 //!   conditional.rs   runs a transaction only if the committed offsets of a group allow it
 //!   producer.rs      runs one transaction with librdkafka
@@ -10,9 +11,11 @@
 //! `member/transaction.rs` decides whether a group member may commit its offsets in a transaction.
 //!
 //! The transactional ids of a node are `<prefix>:node:<Kafka user>:<node>:<number>`. Those of
-//! writers are `<prefix>:writers:<principal>:<number>`, and belong to no node.
+//! writers are `<prefix>:writers:<principal>:<number>`, and those of keys
+//! `<prefix>:keys:<principal>:<lane>`. Both belong to no node.
 
 mod conditional;
+mod keys;
 mod pool;
 mod producer;
 mod transactions;
@@ -20,6 +23,7 @@ mod writer;
 
 pub(crate) use conditional::Commits;
 pub use conditional::{ConditionalCommit, ConditionalResult};
+pub use keys::{Fingerprint, KeyHash, KeyedRequest, KeyedResult, Keys, KeysConfig, LaneName};
 pub use pool::{ProducerPool, TransactionalId};
 pub use producer::{TRANSACTION_TIMEOUT, TransactionRecord};
 pub use transactions::{PreparedTransaction, TransactionRequest, Transactions, UsedId};

@@ -44,6 +44,8 @@ pub(super) struct ProducerSettings {
     pub(super) id: TransactionalId,
     pub(super) login: AccountLogin,
     pub(super) compression: Compression,
+    /// The `batch.size`, if it is not the configured one.
+    pub(super) batch_bytes: Option<usize>,
     /// Whether every record has its own batch, so that Kafka's error names the right one.
     pub(super) is_unbatched: bool,
 }
@@ -141,6 +143,7 @@ impl ProducerPool {
             id,
             login: AccountLogin::default(),
             compression: Compression::None,
+            batch_bytes: None,
             is_unbatched: false,
         };
         self.run(settings, deadline, move |producer| {
@@ -240,6 +243,9 @@ impl ProducerPool {
         let mut config = self.config.clone();
         settings.login.apply(&mut config)?;
         config.set("compression.codec", settings.compression.as_str());
+        if let Some(bytes) = settings.batch_bytes {
+            config.set("batch.size", bytes.to_string());
+        }
         if settings.is_unbatched {
             config.set("batch.num.messages", "1");
         }

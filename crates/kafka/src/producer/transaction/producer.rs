@@ -5,6 +5,7 @@
 //! an EndTxn would commit half of the next transaction, and a TxnOffsetCommit would replace its
 //! offsets. So a producer that has lost such a response runs no further transaction.
 
+use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -135,8 +136,8 @@ pub(super) struct TransactionalProducer {
     pub(super) client: ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<ReportContext>>>,
     id: String,
     pub(super) known_until: KnownUntil,
-    /// The last commit that this producer has seen for each writer, by its group.
-    pub(super) writers: HashMap<String, Commits>,
+    /// The last commit that this producer has seen for each writer or lane, by its group.
+    pub(super) known_commits: HashMap<String, Commits>,
 }
 
 impl TransactionalProducer {
@@ -162,7 +163,7 @@ impl TransactionalProducer {
             client: ClosedOnDrop::new(create_observed(&config, context, |_| {})?, closer),
             id,
             known_until: KnownUntil::now(),
-            writers: HashMap::new(),
+            known_commits: HashMap::new(),
         };
         let wait = deadline.remaining().min(STEP_TIMEOUT);
         let initialized = producer.client.init_transactions(wait);
@@ -210,10 +211,11 @@ impl TransactionalProducer {
     /// Begins a transaction, and waits until Kafka has acknowledged its records and offsets.
     pub(super) fn begin_and_send(
         &self,
-        records: &[TransactionRecord],
+        records: &[impl Borrow<TransactionRecord>],
         offsets: Option<&GroupOffsets<'_>>,
         step: Deadline,
     ) -> Result<Vec<RecordMetadata>, Failure> {
+        let records: &Vec<&TransactionRecord> = &records.iter().map(Borrow::borrow).collect();
         let client = &self.client;
         let began = client.begin_transaction().map_err(cause);
         began.map_err(|cause| self.classify(cause))?;
@@ -269,7 +271,7 @@ impl TransactionalProducer {
     }
 
     /// Puts records into the producer's queue, up to the first one that it refuses.
-    fn send_records(&self, records: &[TransactionRecord]) {
+    fn send_records(&self, records: &[&TransactionRecord]) {
         let context = self.client.context();
         *context.reports.lock() = Reports {
             all: vec![None; records.len()],
@@ -354,7 +356,7 @@ fn cause(error: KafkaError) -> (Code, String) {
 
 /// Finds the first record that Kafka has refused. The others fail with it, with other errors.
 fn find_refusal(
-    records: &[TransactionRecord],
+    records: &[&TransactionRecord],
     reports: &[Option<Report>],
     user: &ClientUser,
 ) -> Option<Failure> {

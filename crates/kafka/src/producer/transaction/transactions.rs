@@ -100,6 +100,10 @@ impl Transactions {
         &self.0.producers.0
     }
 
+    pub(super) fn producers(&self) -> &Producers {
+        &self.0.producers
+    }
+
     pub(super) fn prefix(&self) -> &str {
         &self.0.prefix
     }
@@ -129,8 +133,22 @@ impl Transactions {
         principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<PreparedTransaction, Error> {
-        let shared = self.shared();
         let account = self.account(identity).await?;
+        let preparing = self.prepare_as(account, request, body, identity, principal, deadline);
+        preparing.await
+    }
+
+    /// Like [`prepare`](Self::prepare), with the account of `identity`.
+    pub(super) async fn prepare_as(
+        &self,
+        account: Arc<KafkaAccount>,
+        request: &Arc<TransactionRequest>,
+        body: &Reservation,
+        identity: &KafkaIdentity,
+        principal: Option<&PrincipalName>,
+        deadline: Deadline,
+    ) -> Result<PreparedTransaction, Error> {
+        let shared = self.shared();
         let mut charge = body.begin_more();
         let span = TraceSpan::current().kafka(SpanKind::Producer, "transaction", None);
         span.set_integer("messaging.batch.message_count", request.order.len());
@@ -375,6 +393,7 @@ impl PreparedTransaction {
             id,
             login: self.account.login(),
             compression: self.compression,
+            batch_bytes: None,
             is_unbatched: false,
         };
         let user = self.user.as_ref();

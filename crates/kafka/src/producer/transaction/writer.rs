@@ -27,11 +27,9 @@ use crate::{Compression, Error};
 
 /// The number of transactional ids that the writers of a principal share.
 const IDS_PER_PRINCIPAL: u32 = 16;
-/// The most sequence numbers that a producer remembers.
-const MAX_CACHED_WRITERS: usize = 1000;
 const METADATA_PREFIX: &str = "sluice-writer/1 ";
 /// The text that follows the transaction prefix in the id of a writer's group.
-const GROUP_INFIX: &str = ":writer:";
+pub(super) const GROUP_INFIX: &str = ":writer:";
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often a request that waits for Kafka checks that the topic still exists.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,7 +100,7 @@ pub fn writers_topic() -> TopicName {
     name.parse().expect("the prefix is a short topic name")
 }
 
-fn writers_partition() -> TopicPartition {
+pub(super) fn writers_partition() -> TopicPartition {
     TopicPartition {
         topic: writers_topic(),
         partition: Partition::new(0).expect("the number is valid"),
@@ -125,18 +123,9 @@ impl TransactionalProducer {
             let next = next.filter(|next| next.sequence == last.sequence + 1);
             Ok(next.map(LastWrite::to_commits).unwrap_or_default())
         };
-        let commit = ConditionalCommit {
-            group: group.to_owned(),
-            member: None,
-            partitions: [writers_partition()].into_iter().collect(),
-            known: self.writers.remove(group),
-            decide: Box::new(decide),
-        };
+        let commit = ConditionalCommit::without_members(self, group, Box::new(decide));
         let result = self.run_conditional(records, &commit, deadline)?;
-        if self.writers.len() >= MAX_CACHED_WRITERS {
-            self.writers.clear();
-        }
-        self.writers.insert(commit.group, result.commits.clone());
+        self.remember(commit, &result);
         Ok(result)
     }
 }
@@ -144,9 +133,9 @@ impl TransactionalProducer {
 fn explain_denial(error: Error) -> Error {
     match error {
         Error::AccessDenied(reason) => Error::AccessDenied(format!(
-            "{reason}; for writers, its Kafka user needs the ACL Read on the topic {} \
-             and on groups with the prefix kafka.transaction_prefix. The topic must exist, or the \
-             node's own user needs the ACL Create on it",
+            "{reason}; for writers and idempotency keys, its Kafka user needs the ACL Read on the \
+             topic {} and on groups with the prefix kafka.transaction_prefix. The topic must exist, \
+             or the node's own user needs the ACL Create on it",
             writers_topic()
         )),
         error => error,
@@ -170,7 +159,7 @@ impl TransactionRequest {
 }
 
 impl Transactions {
-    /// Returns whether this group stores the sequence number of a writer.
+    /// Returns whether this group stores the sequence number of a writer, or the marker of a lane.
     pub fn is_writer_group(&self, group: &GroupId) -> bool {
         let rest = group.as_str().strip_prefix(self.prefix());
         rest.is_some_and(|rest| rest.starts_with(GROUP_INFIX))
@@ -194,6 +183,7 @@ impl Transactions {
             id: writer.transactional_id(self.prefix()),
             login: account.login(),
             compression: Compression::default(),
+            batch_bytes: None,
             is_unbatched: false,
         };
         let group = writer.group(self.prefix());
@@ -210,7 +200,7 @@ impl Transactions {
 
     /// Creates the topic of the writers if necessary, before `running` begins and while it waits:
     /// if the topic is deleted, librdkafka retries the offsets without an error.
-    async fn with_writers_topic<T>(
+    pub(super) async fn with_writers_topic<T>(
         &self,
         account: &KafkaAccount,
         deadline: Deadline,

@@ -46,7 +46,7 @@ test: ### run the tests (Java 25, Maven 3.10)
 test-costs: ## list the ten integration tests that have used the most CPU time in the last run
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
 
-SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
+SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract soak-credentials \
 	librdkafka balancers stream-clients serializers senders rest-clients generated-clients runtimes fluent-bit rust-guide install-check skew
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
@@ -77,6 +77,9 @@ soak-faults: ## run each short test of failover with random faults for SLUICE_FA
 
 soak-contract: ## as contract, and try the limits of every field
 	$(MAKE) contract ARGS=--long
+
+soak-credentials: $(TOOLS)/clients ## run both libraries with tokens that expire and passwords that change, for an hour or ARGS=--minutes=N (Node)
+	$(TOOLS)/clients/bin/python tests/checks/check-credentials $(ARGS)
 
 librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faults, and its own tests; a seed in ARGS (Debian: libzstd-dev zlib1g-dev)
 	tests/checks/check-librdkafka $(ARGS)

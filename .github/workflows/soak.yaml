@@ -24,6 +24,7 @@ jobs:
           - { target: soak-simulation }
           - { target: soak-faults }
           - { target: soak-contract }
+          - { target: soak-credentials }
           - { target: librdkafka, debian: libzstd-dev zlib1g-dev }
           - { target: balancers, debian: haproxy nginx-light, conda: traefik=3.7.1 caddy=2.11.2 }
           - { target: stream-clients, debian: chromium nginx-light }

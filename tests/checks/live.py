@@ -98,6 +98,29 @@ class Harness:
         node.wait("it is ready", lambda: get(f"{node.url}/readyz"), 60)
         return node
 
+    def start_node_with_logins(self, passwords, **env):
+        """Starts a Kafka with these SCRAM users, and a node that is `admin` and accepts their logins."""
+        say("starting Kafka and a node")
+        self.bootstrap = self.call("start_kafka_with_logins", users=passwords)
+        return self.start_single_node(
+            "node",
+            SLUICE_ACCESS__KAFKA_LOGINS="true",
+            SLUICE_KAFKA__PROPERTIES__SECURITY_PROTOCOL="sasl_plaintext",
+            SLUICE_KAFKA__PROPERTIES__SASL_MECHANISMS="SCRAM-SHA-512",
+            SLUICE_KAFKA__PROPERTIES__SASL_USERNAME="admin",
+            SLUICE_KAFKA__PROPERTIES__SASL_PASSWORD=passwords["admin"],
+            **env,
+        )
+
+    def install_node_program(self, source):
+        """Copies a program into a new project that has the TypeScript library, and returns the copy."""
+        project = self.folder / "project"
+        project.mkdir()
+        (project / "package.json").write_text("{}")
+        package = run(["npm", "pack", "--silent", ROOT / "clients/typescript"], cwd=project).strip()
+        npm_install(project, project / package)
+        return shutil.copy(source, project)
+
     def start_tls_node(self, name):
         """Does the same with TLS. Its files `certificate` and `key` are self-signed, for 127.0.0.1."""
         certificate = self.folder / f"{name}.crt"

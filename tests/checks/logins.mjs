@@ -7,7 +7,7 @@ import { Client } from "sluice-client";
 const { url, password, tokens } = JSON.parse(process.env.SETTINGS);
 const user = "typescript";
 
-await new Client(url, { user, password }).produce(user, [{ value: 1 }, { value: 2 }]);
+await new Client(url, { user, password: () => password }).produce(user, [{ value: 1 }, { value: 2 }]);
 
 const values = [];
 const renewing = new Client(url, { token: () => tokens[Math.min(values.length, 1)] });

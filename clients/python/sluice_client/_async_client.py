@@ -9,8 +9,9 @@ from typing import Any, Self, Unpack, cast, overload
 from urllib.parse import quote
 
 from ._call import Write
+from ._credentials import Credentials, Secret
 from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
-from ._http import EXIT_TIMEOUT, Http, Token, basic_authorization
+from ._http import EXIT_TIMEOUT, Http
 from ._producer import Producer
 from ._runtime import PerLoop
 from ._session import Session
@@ -46,10 +47,12 @@ Reader = Session | Worker | Stream
 class AsyncClient:
     """Talks to a load balancer, or to the first of several nodes that works. Use it in `async with`.
 
-    `user` and `password` are those of your Kafka user, if the nodes accept Kafka's logins.
+    `user` and `password` are those of your Kafka user, if the nodes accept Kafka's logins. Otherwise,
+    `token` is an API key or a token.
 
-    `token` is an API key or a token, or a function that returns the current one. Calls share requests, so
-    the function must not depend on the caller. If it raises, that is a temporary error.
+    `password` and `token` can be functions that return the current one. Such a function is called for each
+    request, and must not depend on the caller, because calls share requests. If it raises, that is a temporary
+    error. So is a 401 during five minutes, if the client's credential has worked before.
 
     A request fails after `timeout_ms` without a response, or after a fifth of it without a connection. Polls
     and renewals give up earlier. `httpx_options` are passed to `httpx.AsyncClient`, for example `verify`.
@@ -64,12 +67,12 @@ class AsyncClient:
         url: str | Sequence[str] = DEFAULT_URL,
         *,
         user: str | None = None,
-        password: str | None = None,
-        token: Token = None,
+        password: Secret = None,
+        token: Secret = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
-        self._http = Http(url, token, basic_authorization(user, password, token), timeout_ms, httpx_options)
+        self._http = Http(url, Credentials(user, password, token), timeout_ms, httpx_options)
         self._producer = PerLoop(lambda: Producer(self._http))
         # Python closes an abandoned async generator only later, when the connections could be gone.
         self._closings = PerLoop[dict[Reader, asyncio.Task[None] | None]](dict)

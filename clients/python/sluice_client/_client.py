@@ -12,8 +12,8 @@ from typing import Any, Self, Unpack, overload
 
 from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Reader
 from ._call import Write
+from ._credentials import Secret
 from ._handlers import ASYNC_HANDLER, check_handler, refuse_awaitable, refuse_generator
-from ._http import Token
 from ._loop_thread import LoopThread
 from ._runtime import PerLoop, Threads
 from ._session import Session
@@ -55,8 +55,8 @@ class Client:
         url: str | Sequence[str] = DEFAULT_URL,
         *,
         user: str | None = None,
-        password: str | None = None,
-        token: Token = None,
+        password: Secret = None,
+        token: Secret = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:

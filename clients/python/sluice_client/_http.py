@@ -5,7 +5,6 @@ request tells the node when to respond at the latest, and a connection counts as
 """
 
 import asyncio
-import base64
 import contextlib
 import copy
 import inspect
@@ -18,12 +17,11 @@ from typing import Any, Self
 
 import httpx
 
+from ._credentials import AwaitedRenewal, Credentials
 from ._log import log
-from ._runtime import PerLoop, Threads
+from ._runtime import PerLoop
 from ._texts import parse_response
 from ._types import Json, SluiceError, check_range, to_json
-
-Token = str | Callable[[], str | Awaitable[str]] | None
 
 # Seconds. A poll needs time for its commit, however short its session is.
 MIN_POLL_TIMEOUT = 3.0
@@ -31,6 +29,8 @@ MIN_POLL_TIMEOUT = 3.0
 MIN_NODE_TIME = 0.1
 # How long the last requests of a consumer or worker may delay the end of the program.
 EXIT_TIMEOUT = 10.0
+# It needs no credential.
+LIVENESS_PATH = "/livez"
 # Errors of connections and of single records have no status. A poll is `superseded` if an earlier attempt
 # arrives after it.
 TEMPORARY_CODES = (
@@ -45,6 +45,8 @@ TEMPORARY_CODES = (
 
 
 def is_temporary(error: SluiceError) -> bool:
+    if isinstance(error, AwaitedRenewal):
+        return True
     return error.status in (408, 429, 500, 502, 503, 504) or error.code in TEMPORARY_CODES
 
 
@@ -93,19 +95,6 @@ async def at_exit(action: str) -> AsyncIterator[None]:
             log.warning("cannot %s: %s", action, str(error) or "the time is over")
 
 
-def basic_authorization(user: str | None, password: str | None, token: Token) -> str | None:
-    """Returns the header for a Kafka user, if there is one."""
-    if user is None and password is None:
-        return None
-    if token is not None:
-        raise TypeError("give either user and password, or token")
-    if not user or not password:
-        raise TypeError("user and password are both required, and must not be empty")
-    if ":" in user:
-        raise ValueError("user must have no colon, because HTTP Basic cannot carry it")
-    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
-
-
 class Connections:
     """The connection pools of one event loop."""
 
@@ -152,9 +141,7 @@ class Connections:
 
 
 class Http:
-    def __init__(
-        self, url: str | Sequence[str], token: Token, basic: str | None, timeout_ms: int, options: Json
-    ) -> None:
+    def __init__(self, url: str | Sequence[str], credentials: Credentials, timeout_ms: int, options: Json) -> None:
         self._urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
         if not self._urls or not all(each.startswith(("http://", "https://")) for each in self._urls):
             raise ValueError(f"url must be one or more addresses with http:// or https://, not {url!r}")
@@ -165,8 +152,7 @@ class Http:
         check_range("timeout_ms", timeout_ms)
         self.timeout = timeout_ms / 1_000
         self._current = 0
-        self._token = token
-        self._basic = basic
+        self._credentials = credentials
         inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
         self._connections = PerLoop(lambda: Connections(options))
         self._session: object = None
@@ -222,21 +208,26 @@ class Http:
         if not is_bulk_read:
             # For other responses, compression would cost more time than it saves.
             headers["accept-encoding"] = "identity"
-        if self._basic:
-            headers["authorization"] = self._basic
-        elif token := await self._get_token():
-            headers["authorization"] = f"Bearer {token}"
         if body is not None:
             headers["content-type"] = "application/json"
         content = to_json(body) if isinstance(body, dict) else body
         connections = self._connections.get()
         pool = connections.for_streams if is_stream else connections.for_requests(self._session)
         limits = httpx.Timeout(timeout, connect=min(timeout, self.timeout / 5))
+
+        async def send(authorization: str | None) -> httpx.Response:
+            all_headers = {**headers, "authorization": authorization} if authorization else headers
+            request = pool.build_request(
+                method, self._urls[node] + path, content=content, params=query, headers=all_headers, timeout=limits
+            )
+            return await pool.send(request, stream=True)
+
+        authorization = await self._credentials.authorization(self.timeout)
         try:
-            async with pool.stream(
-                method, self._urls[node] + path, content=content, params=query, headers=headers, timeout=limits
-            ) as response:
+            async with contextlib.aclosing(await self._send_renewing(send, authorization)) as response:
                 if response.is_success:
+                    if path != LIVENESS_PATH:
+                        self._credentials.note_accepted()
                     yield response
                     return
                 await response.aread()
@@ -255,27 +246,27 @@ class Http:
         if error.status == 503 and self._session:
             # Behind a load balancer of connections, only a new one can reach another node.
             await connections.close_session(self._session)
-        raise error
+        raise self._credentials.note_refused(error) if error.status == 401 else error
+
+    async def _send_renewing(
+        self, send: Callable[[str | None], Awaitable[httpx.Response]], authorization: str | None
+    ) -> httpx.Response:
+        """Repeats a request after a 401, if the credential has changed. A token can expire while a poll waits."""
+        response = await send(authorization)
+        if response.status_code != 401:
+            return response
+        async with contextlib.aclosing(response):
+            await response.aread()
+        renewed = await self._credentials.authorization(self.timeout)
+        return response if renewed == authorization else await send(renewed)
 
     async def check_node(self, timeout: float) -> None:
         """Raises `unreachable` unless the current node responds to a request without an effect."""
         try:
-            await self.once("GET", "/livez", timeout=timeout)
+            await self.once("GET", LIVENESS_PATH, timeout=timeout)
         except SluiceError as error:
             if is_temporary(error):
                 raise SluiceError({"code": "unreachable", "detail": error.problem.get("detail")}) from None
-
-    async def _get_token(self) -> str | None:
-        if not callable(self._token):
-            return self._token
-        try:
-            # Not the default executor, where the token could wait behind the program's slow jobs.
-            with contextlib.closing(Threads()) as threads:
-                async with asyncio.timeout(self.timeout):
-                    token = await threads.run(self._token)
-                    return await token if inspect.isawaitable(token) else token
-        except Exception as cause:
-            raise SluiceError({"code": "unreachable", "detail": f"the token function has failed: {cause!r}"}) from cause
 
     async def once(self, method: str, path: str, body: Json | bytes | None = None, **options: Any) -> Json:
         async with self.open(method, path, body, **options) as response:

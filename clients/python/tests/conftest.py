@@ -11,7 +11,7 @@ import httpx
 import pytest
 from support import DEADLINE, Node, wait_until
 
-TOPICS = [f"test-{number}" for number in range(80)]
+TOPICS = [f"test-{number}" for number in range(100)]
 
 
 @pytest.fixture(scope="session")

@@ -25,6 +25,9 @@ export class SluiceError extends Error {
   }
 }
 
+/** A 401 that is temporary, because the program's function may soon return another credential. */
+export class AwaitedRenewal extends SluiceError {}
+
 /** Some records were not written, or may not have been. `code` is that of the first one. */
 export class ProduceError extends SluiceError {
   override name = "ProduceError";
@@ -132,6 +135,7 @@ const TEMPORARY_CODES = [
 ];
 
 export function isTemporary(error: unknown): error is SluiceError {
+  if (error instanceof AwaitedRenewal) return true;
   return (
     error instanceof SluiceError &&
     ([408, 429, 500, 502, 503, 504].includes(error.status ?? 0) || TEMPORARY_CODES.includes(error.code))

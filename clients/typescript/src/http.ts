@@ -5,9 +5,10 @@
  * the node when to respond at the latest, and a connection counts as broken soon after that.
  */
 
+import { Credentials } from "./credentials.js";
 import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
 import { parseResponse } from "./origin.js";
-import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
+import { clearTimeout, isWorkerd, setTimeout, sleep } from "./runtime.js";
 import { chooseTransport, type Exchange, type OpenResponse, type Pool, type Transport } from "./transport.js";
 import type { ClientOptions, Json } from "./types.js";
 
@@ -19,6 +20,8 @@ const MIN_POLL_TIMEOUT_MS = 3_000;
 const MIN_NODE_TIME_MS = 100;
 /** How long the last requests of a consumer or worker may delay its end. */
 export const EXIT_TIMEOUT_MS = 10_000;
+/** It needs no credential. */
+const LIVENESS_PATH = "/livez";
 
 export const pollWait = (timeout: number) => Math.floor((timeout * 2) / 3);
 
@@ -54,7 +57,6 @@ export class Http {
   readonly log: Log;
   readonly timeout: number;
   private readonly urls: string[];
-  private readonly basic?: string;
   private transport: Transport;
   private current = 0;
   private lastResponding?: number;
@@ -63,13 +65,13 @@ export class Http {
     url: string | string[],
     private readonly options: ClientOptions,
     private readonly pool: Pool = "shared",
+    private readonly credentials = new Credentials(options),
   ) {
     // In a browser, an address can be relative to the page.
     this.urls = [url].flat().map((each) => new URL(each, globalThis.location?.href).href.replace(/\/+$/, ""));
     if (!this.urls.length || !this.urls.every((each) => /^https?:/.test(each))) {
       throw new TypeError(`url must be one or more addresses with http:// or https://, not ${url}`);
     }
-    this.basic = basicAuthorization(options);
     this.transport = chooseTransport(options.fetch, pool);
     this.timeout = options.timeout_ms ?? TIMEOUT_MS;
     this.log = options.log ? withoutErrors(options.log) : logToConsole;
@@ -80,7 +82,7 @@ export class Http {
    * of its requests. In a shared pool, they would use any idle connection, and each of those can lead to another node.
    */
   forSession(): Http {
-    const http = new Http(this.urls, this.options, "own");
+    const http = new Http(this.urls, this.options, "own", this.credentials);
     http.current = this.current;
     return http;
   }
@@ -98,7 +100,7 @@ export class Http {
     for (const [name, values] of Object.entries(request.query ?? {})) {
       for (const value of [values ?? []].flat()) url.searchParams.append(name, value);
     }
-    const headers = await this.headers(request, timeout);
+    const authorization = await this.credentials.authorization(this.timeout, signal);
     const body = typeof request.body === "string" ? request.body : JSON.stringify(request.body);
     const attempt = new AbortController();
     const abort = () => attempt.abort();
@@ -115,13 +117,25 @@ export class Http {
         clearTimeout(timer);
       }
     };
+    const send = async (authorization?: string) => {
+      const headers = { ...this.headers(request, timeout), ...(authorization && { authorization }) };
+      const response = await inTime(this.transport(url, { method, headers, body, signal: attempt.signal }));
+      this.lastResponding = node;
+      const isSuccess = response.status >= 200 && response.status <= 299;
+      return isSuccess ? response : errorOf(response, await inTime(readText(response)));
+    };
     signal?.throwIfAborted();
     signal?.addEventListener("abort", abort);
     let isComplete = false;
     try {
-      const response = await inTime(this.transport(url, { method, headers, body, signal: attempt.signal }));
-      this.lastResponding = node;
-      if (response.status < 200 || response.status > 299) throw errorOf(response, await inTime(readText(response)));
+      let response = await send(authorization);
+      if (response.status === 401) {
+        // A token can expire while a poll waits.
+        const renewed = await this.credentials.authorization(this.timeout, signal);
+        if (renewed !== authorization) response = await send(renewed);
+      }
+      if (response instanceof SluiceError) throw response;
+      if (path !== LIVENESS_PATH) this.credentials.noteAccepted();
       const decoder = new TextDecoder();
       for (;;) {
         const chunk = await inTime(response.read(), bodyTimeout);
@@ -132,7 +146,7 @@ export class Http {
     } catch (error) {
       if (isTemporary(error)) this.useNextNode(node);
       if (error instanceof SluiceError && error.status === 503) this.reconnect();
-      throw error;
+      throw error instanceof SluiceError && error.status === 401 ? this.credentials.noteRefused(error) : error;
     } finally {
       signal?.removeEventListener("abort", abort);
       if (!isComplete) abort();
@@ -149,7 +163,7 @@ export class Http {
 
   /** Throws `unreachable` unless the current node responds to a request without an effect. */
   async checkNode(timeout?: number): Promise<void> {
-    await this.once("GET", "/livez", { timeout }).catch((error) => {
+    await this.once("GET", LIVENESS_PATH, { timeout }).catch((error) => {
       if (isTemporary(error)) throw new SluiceError({ code: "unreachable", detail: error.problem.detail });
     });
   }
@@ -226,12 +240,8 @@ export class Http {
     this.transport = chooseTransport(this.options.fetch, this.pool);
   }
 
-  private async headers(request: Request, timeout: number): Promise<Exchange["headers"]> {
-    const { body, headers, isBulkRead, signal, neededBy = Infinity } = request;
-    const source = this.options.token;
-    const token = typeof source === "function" ? await callTokenFunction(source, this.timeout, signal) : source;
-    // The error of `fetch` would have the token.
-    if (token && /[^ -~]/.test(token)) throw new TypeError("the token has characters that HTTP does not allow");
+  private headers(request: Request, timeout: number): Exchange["headers"] {
+    const { body, headers, isBulkRead, neededBy = Infinity } = request;
     const timeLeft = Math.min(timeout, Math.max(neededBy - performance.now(), MIN_NODE_TIME_MS));
     return {
       accept: "application/json",
@@ -239,19 +249,8 @@ export class Http {
       "x-request-timeout-ms": `${Math.ceil(timeLeft - Math.min(timeLeft / 4, 2_000))}`,
       ...(!isBulkRead && { "accept-encoding": "identity" }),
       ...(body && { "content-type": "application/json" }),
-      ...(this.basic && { authorization: this.basic }),
-      ...(token && { authorization: `Bearer ${token}` }),
     };
   }
-}
-
-/** Returns the header for a Kafka user, if there is one. */
-function basicAuthorization({ user, password, token }: ClientOptions): string | undefined {
-  if (user === undefined && password === undefined) return undefined;
-  if (token !== undefined) throw new TypeError("give either user and password, or token");
-  if (!user || !password) throw new TypeError("user and password are both required, and must not be empty");
-  if (user.includes(":")) throw new TypeError("user must have no colon, because HTTP Basic cannot carry it");
-  return `Basic ${new TextEncoder().encode(`${user}:${password}`).toBase64()}`;
 }
 
 const logToConsole: Log = (message, ...cause) => console.warn(`sluice: ${message}`, ...cause);
@@ -270,27 +269,6 @@ function withoutErrors(log: Log): Log {
 const blockedWarning = (ms: number) =>
   `the event loop was blocked for at least ${(ms / 1_000).toFixed(1)} s. No renewals are sent meanwhile, so work ` +
   "can run twice. Move blocking work to a worker thread, or raise visibility_ms or session_timeout_ms";
-
-/** A function that throws or hangs is a temporary error, because it usually asks another server. */
-async function callTokenFunction(source: () => string | Promise<string>, timeout: number, signal?: AbortSignal) {
-  const ended = new AbortController();
-  const end = () => ended.abort(null);
-  const giveUp = async () => {
-    await sleep(timeout, ended.signal);
-    throw `no result after ${timeout} ms`;
-  };
-  signal?.throwIfAborted();
-  signal?.addEventListener("abort", end);
-  try {
-    return await Promise.race([source(), giveUp()]);
-  } catch (error) {
-    signal?.throwIfAborted();
-    throw new SluiceError({ code: "unreachable", detail: `the token function has failed: ${describe(error)}` });
-  } finally {
-    signal?.removeEventListener("abort", end);
-    end();
-  }
-}
 
 /** Whether a request has failed before it had a connection. Browsers and workerd do not tell. */
 function isUnsent(error: Json): boolean {
@@ -319,17 +297,4 @@ function errorOf({ status, retryAfter }: OpenResponse, text: string): SluiceErro
     // The response is that of a proxy.
   }
   return new SluiceError({ ...problem, status }, Number(retryAfter) * 1_000 || 0);
-}
-
-/** Ends early, without an error, if the signal is aborted. */
-function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    const end = () => {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", end);
-      resolve();
-    };
-    const timer = setTimeout(end, signal?.aborted ? 0 : ms);
-    signal?.addEventListener("abort", end);
-  });
 }

@@ -35,3 +35,16 @@ export function hostName(): string {
 export function nextTurn(): Promise<void> {
   return nodeProcess && setImmediate ? new Promise((resolve) => setImmediate(resolve)) : Promise.resolve();
 }
+
+/** Ends early, without an error, if the signal is aborted. */
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = setTimeout(end, signal?.aborted ? 0 : ms);
+    signal?.addEventListener("abort", end);
+  });
+}

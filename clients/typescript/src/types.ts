@@ -91,15 +91,19 @@ export interface Written {
   timestamp: number | null;
 }
 
+/**
+ * A credential, or a function that returns the current one. Such a function is called for each request, and must not
+ * depend on the caller, because calls share requests. If it throws, that is a temporary error. So is a 401 during
+ * five minutes, if the client's credential has worked before.
+ */
+export type Secret = string | (() => string | Promise<string>);
+
 export interface ClientOptions {
   /** Your Kafka user, if the nodes accept Kafka's logins. It needs `password`, and excludes `token`. */
   user?: string;
-  password?: string;
-  /**
-   * An API key or a token, or a function that returns the current one. If the function throws, the request
-   * is retried. Calls share requests, so its result must not depend on the caller.
-   */
-  token?: string | (() => string | Promise<string>);
+  password?: Secret;
+  /** An API key or a token. */
+  token?: Secret;
   /** How long a request may get no response. Polls and renewals give up earlier. By default 15,000. */
   timeout_ms?: number;
   /** Sends all requests, for example to add headers. By default, Node uses `node:http`, and others the global `fetch`. */

@@ -65,7 +65,7 @@ export const untilEmpty = (queue) =>
 
 /** A client whose requests and log lines are recorded. It is stopped at the end of the test. */
 export class Spy {
-  /** Each has the last part of its path as `kind`, and its parsed `body`. */
+  /** Each has the last part of its path as `kind`, its parsed `body`, and its `headers`. */
   requests = [];
   lines = [];
   mostInFlight = 0;
@@ -93,7 +93,11 @@ export class Spy {
   }
 
   async #fetch(url, init) {
-    const request = { kind: url.pathname.split("/").pop(), body: init.body && JSON.parse(init.body) };
+    const request = {
+      kind: url.pathname.split("/").pop(),
+      body: init.body && JSON.parse(init.body),
+      headers: init.headers,
+    };
     this.requests.push(request);
     this.mostInFlight = Math.max(this.mostInFlight, ++this.#inFlight);
     try {

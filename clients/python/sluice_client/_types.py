@@ -395,8 +395,7 @@ def decode[AnyRecord: Record](
         key=decode_part(record.get("key"), record.get("key_encoding"), formats.get("key_format")),
         value=decode_part(record.get("value"), record.get("value_encoding"), formats.get("value_format")),
         headers=headers,
-        # A node of version 0.1.0 does not say it.
-        tombstone=record.get("tombstone", record.get("value") is None),
+        tombstone=record.get("tombstone", False),
         all_headers=all_headers,
         key_error=record.get("key_error"),
         value_error=record.get("value_error"),

@@ -26,11 +26,9 @@ export const nameOf = ({ topic, partition, offset }: Place) => `${topic}[${parti
 export function decode(record: Json, formats: ReadOptions): KafkaRecord {
   const key = decodePart(record.key, record.key_encoding, formats.key_format);
   const value = decodePart(record.value, record.value_encoding, formats.value_format);
-  const { topic, partition, offset, headers, key_error, value_error } = record;
+  const { topic, partition, offset, tombstone = false, headers, key_error, value_error } = record;
   // A producer can set a timestamp beyond 2^53.
   const timestamp = typeof record.timestamp === "bigint" ? Number(record.timestamp) : record.timestamp;
-  // A node of version 0.1.0 does not say it.
-  const tombstone = record.tombstone ?? value === null;
   for (const name of record.binary_headers ?? []) headers[name] = Uint8Array.fromBase64(headers[name]);
   const all_headers = record.all_headers?.map(decodeHeader);
   const decoded = { topic, partition, offset, timestamp, key, value, tombstone, headers, all_headers };

@@ -27,7 +27,7 @@ class Stream:
     def __init__(self, http: Http, stop: Stop, topics: str | Sequence[str], options: StreamOptions) -> None:
         self._stop = stop
         query: Json = {"value_format": "json", **checked(options, StreamOptions)}
-        self._on_gap = query.pop("on_gap", lambda event: log.warning("the stream has lost records: %s", event))
+        self._on_gap = query.pop("on_gap", refuse_gap)
         self._batches = follow(http, topics, query)
         self._reading = asyncio.Lock()
 
@@ -52,6 +52,14 @@ class Stream:
             if self._stop.is_set:
                 return
             yield record
+
+
+def refuse_gap(event: Json) -> None:
+    detail = (
+        f"Kafka no longer has some records of {event['topic']} that the stream has not read. "
+        "To continue without them, pass on_gap, or this error's cursor as after"
+    )
+    raise SluiceError({**event, "code": "records_deleted", "detail": detail})
 
 
 async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[Batch]:

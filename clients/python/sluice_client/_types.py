@@ -254,7 +254,10 @@ class StreamOptions(ReadFormats, total=False):
     header: str | Sequence[str]
     value: str | Sequence[str]
     on_gap: Callable[[Json], object]
-    """Gets the events `gap` and `recreated`: Kafka no longer has some records. By default they are logged."""
+    """Gets the events `gap` and `recreated`: Kafka no longer has some records.
+
+    Without it, the stream raises `SluiceError` with the code `records_deleted`.
+    """
 
 
 class PageOptions(ReadFormats, total=False):
@@ -278,7 +281,8 @@ class SluiceError(Exception):
     """An error response, or the lack of a response.
 
     `code` is one of Sluice's error codes. The library adds `unreachable` (the request was not sent), and
-    uses `outcome_unknown` if there is no response. `http_error` is an error that is not from Sluice.
+    uses `outcome_unknown` if there is no response. `http_error` is an error that is not from Sluice, and
+    `records_deleted` ends a stream that has missed records.
     """
 
     def __init__(self, problem: Json, retry_after: float = 0) -> None:

@@ -212,6 +212,16 @@ def test_on_gap_runs_on_the_thread_of_the_caller():
     assert threads == [threading.current_thread()]
 
 
+@pytest.mark.parametrize("event", ["gap", "recreated"])
+def test_a_stream_that_has_missed_records_raises_without_on_gap(event):
+    async def report_gap(request):
+        return httpx.Response(200, text=json.dumps({"event": event, "topic": "orders", "cursor": "behind"}) + "\n")
+
+    with Client(transport=Network(stream=report_gap)) as client, pytest.raises(SluiceError, match="on_gap") as raised:
+        list(client.stream("orders"))
+    assert (raised.value.code, raised.value.problem["cursor"]) == ("records_deleted", "behind")
+
+
 def test_a_consumer_logs_the_records_that_kafka_has_deleted(caplog):
     gap = {"topic": "orders", "partition": 0, "from": 10, "to": 15}
     record = {"topic": "orders", "partition": 0, "offset": 15, "timestamp": 0, "key": None, "value": 1, "headers": {}}

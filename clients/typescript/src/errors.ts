@@ -8,7 +8,8 @@ export type Problem = { code: string; status?: number; detail?: string; [member:
  * An error response, or the lack of a response.
  *
  * `code` is one of Sluice's error codes. The library adds `unreachable` (the request was not sent), and
- * uses `outcome_unknown` if there is no response. `http_error` is an error that is not from Sluice.
+ * uses `outcome_unknown` if there is no response. `http_error` is an error that is not from Sluice, and
+ * `records_deleted` ends a stream that has missed records.
  */
 export class SluiceError extends Error {
   override name = "SluiceError";

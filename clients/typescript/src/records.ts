@@ -123,6 +123,10 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin
   const fields: Json = { ...record };
   for (const name of RECORD_FIELDS) if (name in record) fields[name] = (record as Json)[name];
   if (fields.value === undefined) throw new TypeError("the value of a record is undefined. For a tombstone, pass null");
+  // An invalid date of Moment or Luxon does this.
+  if (typeof fields.value?.toJSON === "function" && fields.value.toJSON("value") === null) {
+    throw new TypeError("the toJSON of a record's value returns null. For a tombstone, pass null");
+  }
   origin?.restore(fields, refuseLoss);
   if (fields.all_headers) fields.all_headers = fields.all_headers.map(encodeHeader);
   for (const part of ["key", "value"]) {

@@ -4,7 +4,7 @@ import { isTemporary, SluiceError } from "./errors.js";
 import { type Http, retryTimeout } from "./http.js";
 import { parseRecord } from "./origin.js";
 import { decode } from "./records.js";
-import type { Json, StreamOptions, StreamRecord } from "./types.js";
+import type { GapEvent, Json, StreamOptions, StreamRecord } from "./types.js";
 
 /** A stream has a byte every 15 s. */
 const BODY_TIMEOUT_MS = 18_000;
@@ -19,8 +19,7 @@ const HEADERS = {
 
 /** Returns when `options.signal` is aborted. */
 export async function* follow(http: Http, topics: string[], options: StreamOptions): AsyncGenerator<StreamRecord> {
-  const logGap = (event: object) => http.log("the stream has lost records", event);
-  const { signal, on_gap = logGap, value_format = "json", ...others } = options;
+  const { signal, on_gap = refuseGap, value_format = "json", ...others } = options;
   const query = { ...others, value_format };
   const path = `/api/topics/${topics.map(encodeURIComponent).join(",")}/stream`;
   let reconnectedAt = -Infinity;
@@ -43,7 +42,7 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
             attempt = 0;
             yield Object.assign(decode(parseRecord(data), options), { cursor: id as string });
           } else if (event === "gap" || event === "recreated") {
-            on_gap({ event, ...JSON.parse(data) });
+            on_gap({ event, ...JSON.parse(data), cursor: id });
           } else if (event === "end" || event === "problem") {
             ending = JSON.parse(data);
           }
@@ -67,6 +66,13 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
       await http.pause(error as SluiceError, attempt, signal);
     }
   }
+}
+
+function refuseGap(event: GapEvent): never {
+  const detail =
+    `Kafka no longer has some records of ${event.topic} that the stream has not read. ` +
+    "To continue without them, pass on_gap, or this error's cursor as after";
+  throw new SluiceError({ ...event, code: "records_deleted", detail });
 }
 
 function unlessAborted(error: unknown, signal?: AbortSignal): void {

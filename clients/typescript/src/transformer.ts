@@ -163,7 +163,8 @@ export class Transformer extends Session {
   /** Decoding has lost the exact bytes. Returns nothing if Kafka has deleted the record since. */
   private async readBytes({ topic, partition, offset }: Place, signal: AbortSignal): Promise<KafkaRecord | undefined> {
     const range = { partitions: `${partition}`, offsets: `${partition}:${offset}`, until: "end" } as const;
-    const records = follow(this.http, [topic], { ...range, key_format: "binary", value_format: "binary", signal });
+    const formats = { key_format: "binary", value_format: "binary" } as const;
+    const records = follow(this.http, [topic], { ...range, ...formats, signal, on_gap: () => {} });
     try {
       for await (const record of records) return record.offset === offset ? record : undefined;
     } catch (error) {

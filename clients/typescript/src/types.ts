@@ -208,8 +208,16 @@ export interface StreamOptions extends ReadOptions {
   key_prefix?: string | string[];
   header?: string | string[];
   value?: string | string[];
-  /** Gets the events `gap` and `recreated`: Kafka no longer has some records. By default they are logged. */
-  on_gap?: (event: { event: "gap" | "recreated"; topic: string }) => void;
+  /** Is told of missed records. Without it, the stream throws `SluiceError` with the code `records_deleted`. */
+  on_gap?: (event: GapEvent) => void;
+}
+
+/** Kafka no longer has some records that a stream has not read. */
+export interface GapEvent {
+  event: "gap" | "recreated";
+  topic: string;
+  /** A stream with this as `after` continues behind them. */
+  cursor: string;
 }
 
 export interface PageOptions extends ReadOptions {

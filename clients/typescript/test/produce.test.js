@@ -194,6 +194,8 @@ describe("produce", { concurrency: true }, () => {
       { key: "a" },
       { topic: "other", value: 1 },
       { key: "a", value: undefined },
+      { key: "a", value: { toJSON: () => undefined } },
+      { key: "a", value: { toJSON: () => null } },
       { value: [undefined] },
       { value: Array(1) },
       { value: 1, toJSON: () => ({ value: 2 }) },

@@ -2,7 +2,7 @@ import os
 
 from sluice_client import Client
 
-Client(os.getenv("SLUICE_URL", "http://localhost:8080").split(","), token=os.getenv("SLUICE_API_KEY")).consume(
+Client(os.getenv("SLUICE_URL", "http://localhost:8080").split(",")).consume(
     "orders",
     lambda record: print(record.partition, record.offset, record.value, flush=True),  # do your work here
     group="example-python",

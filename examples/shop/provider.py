@@ -7,7 +7,7 @@ import os
 import time
 from pathlib import Path
 
-import httpx
+import httpx2
 
 ITEMS = [("Teapot", 34), ("Green tea", 8.5), ("Two cups", 19), ("Kettle", 52), ("Tea strainer", 6.9)]
 
@@ -17,7 +17,7 @@ def send(event):
     signature = hmac.new(Path("webhook-secret").read_bytes(), f"{now}.{body}".encode(), "sha256").hexdigest()
     headers = {"Content-Type": "application/json", "Stripe-Signature": f"t={now},v1={signature}"}
     url = os.environ["SLUICE_URL"] + "/api/topics/payments/ingest"
-    httpx.post(url, content=body, headers=headers, timeout=40).raise_for_status()
+    httpx2.post(url, content=body, headers=headers, timeout=40).raise_for_status()
 
 
 for number, customer, (item, total) in zip(

@@ -17,7 +17,7 @@ async def send_mail(purchase):
 
 
 async def main():
-    async with AsyncClient(os.environ["SLUICE_URL"], token=os.environ["SLUICE_API_KEY"]) as sluice:
+    async with AsyncClient(os.environ["SLUICE_URL"]) as sluice:
         await asyncio.gather(
             sluice.transform("payments", to_purchase, group="shop", auto_offset_reset="earliest"),
             sluice.work("mails", send_mail, topics="purchases", order="key", concurrency=8),

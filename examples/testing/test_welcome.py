@@ -4,7 +4,7 @@ import os
 import re
 import subprocess
 
-import httpx
+import httpx2
 import pytest
 from sluice_client import Client, Reject
 
@@ -31,7 +31,7 @@ def url():
 def test_only_a_signup_with_an_address_gets_an_email(url):
     # Without retries, a handler that fails does not keep the test waiting.
     settings = {"topics": ["signups"], "max_deliveries": 1}
-    httpx.put(f"{url}/api/queues/welcome", json=settings, timeout=30).raise_for_status()
+    httpx2.put(f"{url}/api/queues/welcome", json=settings, timeout=30).raise_for_status()
     with Client(url) as client:
         client.produce("signups", [{"value": {"email": "ada@example.com"}}, {"value": {"name": "Bob"}}])
 

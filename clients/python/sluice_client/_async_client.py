@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from ._call import Write
 from ._credentials import Credentials, Secret
+from ._decoding import WithRecords, decode
 from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
 from ._http import EXIT_TIMEOUT, Http
 from ._producer import Producer
@@ -35,7 +36,6 @@ from ._types import (
     WriteFormats,
     Written,
     checked,
-    decode,
 )
 from ._worker import Worker
 
@@ -48,14 +48,14 @@ class AsyncClient:
     """Talks to a load balancer, or to the first of several nodes that works. Use it in `async with`.
 
     `user` and `password` are those of your Kafka user, if the nodes accept Kafka's logins. Otherwise,
-    `token` is an API key or a token.
+    `token` is an API key or a token, by default the environment's `SLUICE_API_KEY`.
 
     `password` and `token` can be functions that return the current one. Such a function is called for each
     request, and must not depend on the caller, because calls share requests. If it raises, that is a temporary
     error. So is a 401 during five minutes, if the client's credential has worked before.
 
     A request fails after `timeout_ms` without a response, or after a fifth of it without a connection. Polls
-    and renewals give up earlier. `httpx_options` are passed to `httpx.AsyncClient`, for example `verify`.
+    and renewals give up earlier. `httpx_options` are passed to `httpx2.AsyncClient`, for example `verify`.
 
     Consumers, workers and streams run until `stop`, or until a SIGINT or SIGTERM for which the program has
     no handler. They retry temporary errors for ever, and raise `SluiceError` for others. Sessions and
@@ -142,9 +142,12 @@ class AsyncClient:
         async with self._open(Session, topics, group, options) as session:
             while (polled := await session.poll()) is not None:
                 for record in session.one_by_one(polled):
-                    with session.blaming(record):
+                    try:
                         result = await call_handler(handler, record)
-                    refuse_generator(result)
+                    except Exception as error:
+                        raise session.blame(record) from error
+                    if result is not None:
+                        refuse_generator(result)
 
     async def records(
         self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]
@@ -240,7 +243,7 @@ class AsyncClient:
         if "start" in query:
             query["from"] = query.pop("start")
         path = f"/api/topics/{quote(topic, safe='')}/records"
-        response = await self._http.call("GET", path, query=query, is_bulk_read=True)
+        response = await self._http.call("GET", path, query=query, is_bulk_read=True, shape=WithRecords)
         records = [decode(Record, record, query) for record in response["records"]]
         return Page(records, response["cursor"], response["has_more"], response.get("gaps", []))
 

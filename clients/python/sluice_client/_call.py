@@ -7,21 +7,10 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from typing import Self, cast
 
+from ._encoding import encode, listed, record_to_json, to_json
 from ._http import is_temporary
 from ._trace import trace_headers
-from ._types import (
-    Json,
-    ProduceError,
-    ProduceOptions,
-    Record,
-    SluiceError,
-    Written,
-    checked,
-    encode,
-    listed,
-    record_to_json,
-    to_json,
-)
+from ._types import Json, ProduceError, ProduceOptions, Record, SluiceError, Written, checked
 
 
 @dataclass
@@ -30,7 +19,7 @@ class Write:
 
     topic: str
     records: list[bytes]
-    ordering_keys: list[set[Hashable]]
+    ordering_keys: list[tuple[Hashable, ...]]
     query: Json
     exactly_once: bool
     resend_unknown: bool
@@ -55,8 +44,7 @@ class Write:
                 raise TypeError("a record must not have a topic: that is the first argument of produce")
             if exactly_once:
                 record["topic"] = topic
-            headers = record.get("headers") or {}
-            if trace and "traceparent" not in headers:
+            if trace and "traceparent" not in (headers := record.get("headers") or {}):
                 record["headers"] = {**trace, **headers}
             encoded.append(record_to_json(record, origin))
             ordering_keys.append(ordering_keys_of(record))
@@ -92,12 +80,12 @@ class Call:
         sent = self.pending
         self.pending = []
         for index, result in zip(sent, results, strict=True):
-            earlier = self.results.get(index)
             # A later refusal does not prove that an earlier attempt has failed.
-            if isinstance(result, Written) or not may_be_written(earlier):
+            if isinstance(result, Written) or not may_be_written(self.results.get(index)):
                 self.results[index] = result
-            is_safe = self.write.resend_unknown or not may_be_written(result)
-            if isinstance(result, SluiceError) and is_temporary(result) and is_safe:
+            if isinstance(result, Written):
+                continue
+            if is_temporary(result) and (self.write.resend_unknown or not may_be_written(result)):
                 self.pending.append(index)
                 retried = result
         self.pending_keys = self._keys_of_pending()
@@ -137,16 +125,16 @@ class Call:
         return {key for index in self.pending for key in self.write.ordering_keys[index]}
 
 
-def ordering_keys_of(record: Json) -> set[Hashable]:
+def ordering_keys_of(record: Json) -> tuple[Hashable, ...]:
     """Returns its key and its partition, or `None` for neither. Records that share one must keep their order."""
-    keys: set[Hashable] = set()
-    if isinstance(partition := record.get("partition"), int):
-        keys.add(partition)
-    if isinstance(key := record.get("key"), str):
-        keys.add(b64decode(key) if record.get("key_encoding") else key.encode())
+    key = record.get("key")
+    if isinstance(key, str):
+        key = b64decode(key) if "key_encoding" in record else key.encode()
     elif key is not None:
-        keys.add(to_json(key))
-    return keys or {None}
+        key = to_json(key)
+    if not isinstance(partition := record.get("partition"), int):
+        return (key,)
+    return (partition,) if key is None else (key, partition)
 
 
 def written(entry: Json) -> Written:

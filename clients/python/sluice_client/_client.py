@@ -18,7 +18,7 @@ from ._loop_thread import LoopThread
 from ._runtime import PerLoop, Threads
 from ._session import Session
 from ._stream import Stream
-from ._trace import in_trace_of
+from ._trace import call_in_trace
 from ._transformer import Transformer
 from ._types import (
     Cancelled,
@@ -124,10 +124,13 @@ class Client:
         with self._open(Session, topics, group, options) as session:
             while (polled := self._run(session.poll)) is not None:
                 for record in session.one_by_one(polled):
-                    with session.blaming(record), in_trace_of(record):
-                        result = handler(record)
-                    refuse_awaitable(result)
-                    refuse_generator(result)
+                    try:
+                        result = call_in_trace(handler, record)
+                    except Exception as error:
+                        raise session.blame(record) from error
+                    if result is not None:
+                        refuse_awaitable(result)
+                        refuse_generator(result)
 
     def records(self, topics: Subscription, *, group: str, **options: Unpack[ConsumeOptions]) -> Generator[Record]:
         """As `consume`, but yields the records. See `AsyncClient.records`."""
@@ -159,8 +162,8 @@ class Client:
             while (records := self._run(session.poll)) is not None:
                 for record in session.inputs(records):
                     result = None
-                    with session.handling(record) as set_output, in_trace_of(record):
-                        set_output(result := handler(record))
+                    with session.handling(record) as set_output:
+                        set_output(result := call_in_trace(handler, record))
                     refuse_awaitable(result)
                 self._run(session.write_and_commit)
 
@@ -175,8 +178,7 @@ class Client:
 
         def attempt(message: Message) -> BaseException | None:
             try:
-                with in_trace_of(message):
-                    result = handler(message)
+                result = call_in_trace(handler, message)
                 refuse_awaitable(result)
                 refuse_generator(result)
             except BaseException as error:  # noqa: BLE001 (the worker reports it)

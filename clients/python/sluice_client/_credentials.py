@@ -4,6 +4,7 @@ import asyncio
 import base64
 import contextlib
 import inspect
+import os
 import time
 from collections.abc import Awaitable, Callable
 
@@ -30,6 +31,8 @@ class Credentials:
                 raise TypeError("user and password are both required, and must not be empty")
             if ":" in user:
                 raise ValueError("user must have no colon, because HTTP Basic cannot carry it")
+        elif token is None:
+            token = os.environ.get("SLUICE_API_KEY")
         self._user = user
         self._secret = password or token
         self._was_accepted = False

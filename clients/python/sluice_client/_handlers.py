@@ -51,7 +51,7 @@ async def call_handler[T: Record](handler: Callable[[T], Any], record: T) -> Any
     try:
         with in_trace_of(record):
             result = handler(record)
-            return await result if inspect.isawaitable(result) else result
+            return await result if result is not None and inspect.isawaitable(result) else result
     except asyncio.CancelledError as error:
         task = asyncio.current_task()
         if task and task.cancelling():

@@ -15,13 +15,14 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, Self
 
-import httpx
+import httpx2
+import msgspec
 
 from ._credentials import AwaitedRenewal, Credentials
+from ._encoding import to_json
 from ._log import log
 from ._runtime import PerLoop
-from ._texts import parse_response
-from ._types import Json, SluiceError, check_range, to_json
+from ._types import Json, SluiceError, check_range
 
 # Seconds. A poll needs time for its commit, however short its session is.
 MIN_POLL_TIMEOUT = 3.0
@@ -103,22 +104,25 @@ class Connections:
         # The program's own transport has one pool, and closing that would end all requests.
         self._has_own_transport = bool(options.get("transport") or options.get("mounts"))
         # By session. All other requests share the pool of `None`.
-        self._for_requests: dict[object, httpx.AsyncClient] = {}
-        self._for_streams: httpx.AsyncClient | None = None
+        self._for_requests: dict[object, httpx2.AsyncClient] = {}
+        self._for_streams: httpx2.AsyncClient | None = None
         self._tls: ssl.SSLContext | None = None
 
-    def for_requests(self, session: object) -> httpx.AsyncClient:
+    def for_requests(self, session: object) -> httpx2.AsyncClient:
         key = None if self._has_own_transport else session
         if key not in self._for_requests:
             # Waiting polls must not take the connections that renewals need.
-            self._for_requests[key] = self._new_pool({"limits": httpx.Limits(max_connections=None), **self._options})
+            self._for_requests[key] = self._new_pool({"limits": httpx2.Limits(max_connections=None), **self._options})
         return self._for_requests[key]
 
     @property
-    def for_streams(self) -> httpx.AsyncClient:
+    def for_streams(self) -> httpx2.AsyncClient:
         """Reuses no connection, because a load balancer would keep it on the node that has just ended a stream."""
         if not self._for_streams:
-            options: Json = {**self._options, "limits": httpx.Limits(max_connections=None, max_keepalive_connections=0)}
+            options: Json = {
+                **self._options,
+                "limits": httpx2.Limits(max_connections=None, max_keepalive_connections=0),
+            }
             self._for_streams = self._new_pool(options)
         return self._for_streams
 
@@ -131,13 +135,13 @@ class Connections:
             if pool:
                 await pool.aclose()
 
-    def _new_pool(self, options: Json) -> httpx.AsyncClient:
+    def _new_pool(self, options: Json) -> httpx2.AsyncClient:
         """The pools share their trusted certificates, because loading these blocks the event loop."""
         if not self._tls and not options.get("transport"):
             names = options.keys() & {"verify", "cert", "trust_env"}
-            self._tls = httpx.create_ssl_context(**{name: options[name] for name in names})
+            self._tls = httpx2.create_ssl_context(**{name: options[name] for name in names})
         shared: Json = {"verify": self._tls, "cert": None} if self._tls else {}
-        return httpx.AsyncClient(**options | shared)
+        return httpx2.AsyncClient(**options | shared)
 
 
 class Http:
@@ -153,7 +157,10 @@ class Http:
         self.timeout = timeout_ms / 1_000
         self._current = 0
         self._credentials = credentials
-        inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
+        # A transport of the package httpx would fail only in the first call, and without saying why.
+        if not isinstance(transport := options.get("transport"), httpx2.AsyncBaseTransport | None):
+            raise TypeError(f"transport must be an async transport of httpx2, not {type(transport)}")
+        inspect.signature(httpx2.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
         self._connections = PerLoop(lambda: Connections(options))
         self._session: object = None
 
@@ -189,7 +196,7 @@ class Http:
         extra_headers: Mapping[str, str] | None = None,
         is_stream: bool = False,
         is_bulk_read: bool = False,
-    ) -> AsyncIterator[httpx.Response]:
+    ) -> AsyncIterator[httpx2.Response]:
         """Makes one attempt, and yields a successful response before its body is read.
 
         `timeout` is the longest wait for the next bytes, in seconds, and by default that of the client.
@@ -213,9 +220,9 @@ class Http:
         content = to_json(body) if isinstance(body, dict) else body
         connections = self._connections.get()
         pool = connections.for_streams if is_stream else connections.for_requests(self._session)
-        limits = httpx.Timeout(timeout, connect=min(timeout, self.timeout / 5))
+        limits = httpx2.Timeout(timeout, connect=min(timeout, self.timeout / 5))
 
-        async def send(authorization: str | None) -> httpx.Response:
+        async def send(authorization: str | None) -> httpx2.Response:
             all_headers = {**headers, "authorization": authorization} if authorization else headers
             request = pool.build_request(
                 method, self._urls[node] + path, content=content, params=query, headers=all_headers, timeout=limits
@@ -234,11 +241,11 @@ class Http:
                 error = error_of(response)
         except SluiceError as raised:
             error = raised
-        except httpx.LocalProtocolError:
+        except httpx2.LocalProtocolError:
             # Its text could have the token.
             raise ValueError("the token or another header has characters that HTTP does not allow") from None
-        except httpx.RequestError as cause:
-            is_unsent = isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
+        except httpx2.RequestError as cause:
+            is_unsent = isinstance(cause, httpx2.ConnectError | httpx2.ConnectTimeout | httpx2.PoolTimeout)
             code = "unreachable" if is_unsent else "outcome_unknown"
             error = SluiceError({"code": code, "detail": f"no response from {self._urls[node]}: {cause!r}"})
         if is_temporary(error):
@@ -249,8 +256,8 @@ class Http:
         raise self._credentials.note_refused(error) if error.status == 401 else error
 
     async def _send_renewing(
-        self, send: Callable[[str | None], Awaitable[httpx.Response]], authorization: str | None
-    ) -> httpx.Response:
+        self, send: Callable[[str | None], Awaitable[httpx2.Response]], authorization: str | None
+    ) -> httpx2.Response:
         """Repeats a request after a 401, if the credential has changed. A token can expire while a poll waits."""
         response = await send(authorization)
         if response.status_code != 401:
@@ -268,12 +275,15 @@ class Http:
             if is_temporary(error):
                 raise SluiceError({"code": "unreachable", "detail": error.problem.get("detail")}) from None
 
-    async def once(self, method: str, path: str, body: Json | bytes | None = None, **options: Any) -> Json:
+    async def once(
+        self, method: str, path: str, body: Json | bytes | None = None, *, shape: type = dict, **options: Any
+    ) -> Json:
+        """Makes one attempt. `shape` is the type of `dict` as which the response is parsed."""
         async with self.open(method, path, body, **options) as response:
             await response.aread()
         try:
-            return {} if method == "DELETE" else parse_response(response.content)
-        except ValueError, TypeError:
+            return {} if method == "DELETE" else msgspec.json.decode(response.content, type=shape)
+        except ValueError:
             raise SluiceError(
                 {"code": "outcome_unknown", "detail": "the response is incomplete, or is not JSON"}
             ) from None
@@ -295,7 +305,7 @@ class Http:
                 attempt += 1
 
 
-def error_of(response: httpx.Response) -> SluiceError:
+def error_of(response: httpx2.Response) -> SluiceError:
     problem = {"code": "http_error", "detail": f"{response.status_code} {response.text[:200]}"}
     with contextlib.suppress(ValueError, KeyError, TypeError):
         if str(response.json()["type"]).startswith("urn:sluice:"):

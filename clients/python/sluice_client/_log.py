@@ -20,7 +20,7 @@ MAX_WAITING_RECORDS = 10_000
 # Seconds for which the end of a worker or a client waits for the handlers.
 FLUSH_TIMEOUT = 2.0
 # The loggers that write records about every request.
-REQUEST_LOGGERS = ("httpx", *(f"httpcore.{part}" for part in ("connection", "http11", "http2", "proxy", "socks")))
+REQUEST_LOGGERS = ("httpx2", *(f"httpcore2.{part}" for part in ("connection", "http11", "http2", "proxy", "socks")))
 
 
 @contextlib.contextmanager

@@ -51,7 +51,7 @@ class LoopThread:
     def run[T](self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Waits for a call on the loop. Raises `RuntimeError` if its result can never come."""
         if self.is_current:
-            raise RuntimeError("the client cannot be called on its own thread, such as from a hook of httpx")
+            raise RuntimeError("the client cannot be called on its own thread, such as from a hook of httpx2")
         self._check_running()
         with self.logs.watching_call():
             future = self.submit(call)

@@ -14,9 +14,10 @@ from collections.abc import Hashable, Iterable
 from urllib.parse import quote
 
 from ._call import Call, Write, may_be_written, written
+from ._encoding import to_json
 from ._http import Http, announce_retry, is_temporary, pause
 from ._refusals import blamed_calls, is_refusal
-from ._types import CLIENT_CLOSED, ClientClosedError, Json, ProduceError, SluiceError, Written, to_json
+from ._types import CLIENT_CLOSED, ClientClosedError, Json, ProduceError, SluiceError, Written
 
 # Calls share a request up to these sizes. Proxies often allow no more than 1 MB.
 SHARED_BYTES = 500_000
@@ -134,7 +135,7 @@ class Sender(abc.ABC):
             self._has_changed.clear()
             if calls := self._next_calls():
                 request = asyncio.create_task(self._send_or_fail(calls))
-                self._open_requests[request] = {key for call in calls for key in call.pending_keys}
+                self._open_requests[request] = set().union(*(call.pending_keys for call in calls))
                 request.add_done_callback(self._on_request_ended)
                 await asyncio.wait([request], timeout=SLOW_REQUEST)
             else:

@@ -1,6 +1,7 @@
 """Values and threads that survive a fork, and never prevent the exit."""
 
 import asyncio
+import collections
 import contextlib
 import contextvars
 import queue
@@ -55,6 +56,9 @@ class Threads:
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._count = 0
         self._busy = 0
+        # The calls that have ended, each as a function that sets its result.
+        self._ended: collections.deque[Callable[[], None]] = collections.deque()
+        self._has_woken_loop = False
 
     def run[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         """Calls `function` with a copy of the current context. Cancelling the result does not interrupt it."""
@@ -87,5 +91,14 @@ class Threads:
             if not result.done():
                 resolve()
 
-        with contextlib.suppress(RuntimeError):  # The loop is closed.
-            result.get_loop().call_soon_threadsafe(finish)
+        self._ended.append(finish)
+        # Waking the loop is a system call, which costs more than a short job.
+        if not self._has_woken_loop:
+            self._has_woken_loop = True
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                result.get_loop().call_soon_threadsafe(self._finish_ended)
+
+    def _finish_ended(self) -> None:
+        self._has_woken_loop = False
+        while self._ended:
+            self._ended.popleft()()

@@ -1,16 +1,17 @@
 """A member of a consumer group."""
 
 import asyncio
-import contextlib
 import os
 import re
 import secrets
 import socket
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 from urllib.parse import quote
 
+from ._decoding import Received, WithRecords, decode
 from ._handlers import warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms, repeat
 from ._log import log
@@ -25,7 +26,6 @@ from ._types import (
     Subscription,
     TopicPattern,
     checked,
-    decode,
     names,
     place_of,
 )
@@ -34,6 +34,10 @@ from ._types import (
 COMMIT_INTERVAL = 5.0
 # With `until`, how long a poll waits before the node checks whether the group has caught up.
 CAUGHT_UP_CHECK_MS = 500
+# Without `max_records`, a poll asks for what the handler finishes in `QUICK_WORK` seconds, within these limits.
+USUAL_RECORDS = 500
+MOST_RECORDS = 2_000
+QUICK_WORK = 0.1
 
 
 class Session:
@@ -46,10 +50,11 @@ class Session:
         spec: Json = {"consumer_id": default_id(), "value_format": "json", **checked(options, ConsumeOptions)}
         self._lifetime_ms: int = spec.get("session_timeout_ms", 30_000)
         self._poll_timeout = http.poll_timeout(self._lifetime_ms)
+        self._fits_polls = "max_records" not in spec
         self._poll: Json = {
             "commit": True,
             "timeout_ms": poll_wait_ms(self._poll_timeout),
-            "max_records": spec.pop("max_records", 500),
+            "max_records": spec.pop("max_records", USUAL_RECORDS),
             "max_bytes_total": spec.pop("max_bytes_total", None),
         }
         if (until := spec.pop("until", None)) == "caught_up":
@@ -66,11 +71,11 @@ class Session:
         self._committed: dict[tuple[str, int], int] = {}
         self._committing = asyncio.Lock()
         # The record that the program's loop has, and the one whose handler has failed.
-        self._current: Place | None = None
+        self._current: Record | None = None
         self._failed_at: Place | None = None
         self._may_exist = False
 
-    async def poll(self) -> list[Record] | None:
+    async def poll(self) -> list[Received] | None:
         """Commits the earlier records, and returns the next ones. Returns `None` after the stop."""
         response = None
         if not self._warning:
@@ -85,30 +90,30 @@ class Session:
             return None
         seconds = min(self._lifetime_ms / 4_000, EXIT_TIMEOUT)
         self._renewal = repeat(min(seconds, COMMIT_INTERVAL), partial(self._commit_processed, seconds, self._http.once))
-        return [decode(Record, record, self._spec) for record in response["records"]]
+        return list(response["records"])
 
-    def one_by_one(self, records: list[Record]) -> Iterator[Record]:
-        for record in records:
-            self._current = place_of(record)
-            yield record
+    def one_by_one(self, polled: list[Received]) -> Iterator[Record]:
+        began = time.monotonic()
+        for received in polled:
+            self._current = decode(Record, received, self._spec)
+            yield self._current
             self._current = None
-            self._processed[record.topic, record.partition] = record.offset + 1
+            self._processed[received.topic, received.partition] = received.offset + 1
             if self._stop.is_set:
                 return
+        if polled and self._fits_polls:
+            fitting = fitting_count(len(polled), began, QUICK_WORK)
+            self._poll["max_records"] = min(max(fitting, USUAL_RECORDS), MOST_RECORDS)
 
-    @contextlib.contextmanager
-    def blaming(self, record: Record) -> Iterator[None]:
-        try:
-            yield
-        except Exception as error:
-            self._failed_at = place_of(record)
-            raise RecordError(*self._failed_at) from error
+    def blame(self, record: Record) -> RecordError:
+        """Notes that the handler has failed for this record, and returns the error that says so."""
+        self._failed_at = place_of(record)
+        return RecordError(*self._failed_at)
 
-    def as_batch(self, records: list[Record]) -> Iterator[list[Record]]:
-        ends = {(record.topic, record.partition): record.offset + 1 for record in records}
-        if records:
-            yield records
-        self._processed = ends
+    def as_batch(self, polled: list[Received]) -> Iterator[list[Record]]:
+        if polled:
+            yield [decode(Record, received, self._spec) for received in polled]
+        self._processed = {(received.topic, received.partition): received.offset + 1 for received in polled}
 
     async def close(self) -> None:
         """Commits the records that are processed, leaves the group, and closes the connection."""
@@ -126,7 +131,7 @@ class Session:
             self._may_exist = False
             if self._current and not self._failed_at:
                 # A generator cannot see the exception of its loop, or tell it from `break`.
-                log.warning("the loop has ended at %s, which comes again", self._current)
+                log.warning("the loop has ended at %s, which comes again", place_of(self._current))
             query: Json = {}
             async with at_exit("commit"):
                 if self._processed != self._committed:
@@ -154,7 +159,9 @@ class Session:
 
     async def _consume(self) -> Json | None:
         self._poll["after"] = self._cursor
-        response = await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
+        response = await self._advance(
+            "consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True, shape=WithRecords
+        )
         for gap in response.get("gaps", []) if response else []:
             log.warning("Kafka has deleted records that the group had not read: %s", gap)
         # The second poll has committed the cursor of the first, which can have passed filtered records.
@@ -185,9 +192,9 @@ class Session:
         await self._http.call("GET", f"{self._path}/position", timeout=timeout)
         if processed == self._committed:
             return
-        up_to: dict[str, dict[int, int]] = {}
+        up_to: dict[str, dict[str, int]] = {}
         for (topic, partition), offset in processed.items() - self._committed.items():
-            up_to.setdefault(topic, {})[partition] = offset
+            up_to.setdefault(topic, {})[str(partition)] = offset
         async with self._committing:
             body = {"cursor": self._cursor, "up_to": up_to}
             try:
@@ -206,6 +213,11 @@ class Session:
         async with self._committing:
             if self._renewal:
                 self._renewal.cancel()
+
+
+def fitting_count(handled: int, began: float, seconds: float) -> int:
+    """Returns how many records fit into `seconds`, if `handled` have taken the time since `began`."""
+    return int(handled * seconds / max(time.monotonic() - began, 1e-6))
 
 
 def subscription_fields(topics: Subscription) -> Json:

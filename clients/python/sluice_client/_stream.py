@@ -1,18 +1,18 @@
 """Follows topics without a group."""
 
 import asyncio
-import itertools
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from urllib.parse import quote
 
-import httpx
+import httpx2
+import msgspec
 
+from ._decoding import Received, decode, from_json
 from ._http import Http, is_temporary, pause
 from ._log import log
 from ._stop import Stop
-from ._texts import parse_line
-from ._types import Json, SluiceError, StreamOptions, StreamRecord, checked, decode, names
+from ._types import Json, SluiceError, StreamOptions, StreamRecord, checked, names
 
 # Seconds. A stream has a byte every 15 s.
 TIMEOUT = 18.0
@@ -20,7 +20,9 @@ TIMEOUT = 18.0
 MIN_LIFETIME = 1.0
 
 # The records that have arrived together, or the event of a gap.
-Batch = list[StreamRecord] | Json
+Batch = list[Received] | Json
+
+parse_record = msgspec.json.Decoder(Received).decode
 
 
 class Stream:
@@ -28,6 +30,7 @@ class Stream:
         self._stop = stop
         query: Json = {"value_format": "json", **checked(options, StreamOptions)}
         self._on_gap = query.pop("on_gap", refuse_gap)
+        self._formats = query
         self._batches = follow(http, topics, query)
         self._reading = asyncio.Lock()
 
@@ -48,10 +51,10 @@ class Stream:
         if isinstance(batch, dict):
             self._on_gap(batch)
             return
-        for record in batch:
+        for received in batch:
             if self._stop.is_set:
                 return
-            yield record
+            yield decode(StreamRecord, received, self._formats, cursor=received.cursor)
 
 
 def refuse_gap(event: Json) -> None:
@@ -76,7 +79,7 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
                 "GET", path, timeout=TIMEOUT, query=query, is_stream=True, is_bulk_read=True
             ) as response:
                 opened_at = time.monotonic()
-                async for item in read(response, query):
+                async for item in read(response):
                     if isinstance(item, list):
                         has_records = True
                         query["after"] = item[-1].cursor
@@ -103,15 +106,21 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
                 attempt += 1
 
 
-async def read(response: httpx.Response, formats: Json) -> AsyncIterator[list[StreamRecord] | Json]:
+async def read(response: httpx2.Response) -> AsyncIterator[Batch]:
     """Yields the records that arrive together as one list, and each event by itself."""
     rest = b""
     # `aiter_lines` would also split at characters within a JSON string, such as U+2028.
     async for chunk in response.aiter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
-        for is_event, items in itertools.groupby(map(parse_line, lines), lambda item: "event" in item):
-            if is_event:
-                for event in items:
-                    yield event
-            else:
-                yield [decode(StreamRecord, item, formats, cursor=item["cursor"]) for item in items]
+        records: list[Received] = []
+        for line in lines:
+            try:
+                records.append(parse_record(line))
+            except msgspec.ValidationError:
+                # An event lacks the members of a record.
+                if records:
+                    yield records
+                    records = []
+                yield from_json(line)
+        if records:
+            yield records

@@ -4,7 +4,7 @@ import contextlib
 import functools
 import importlib
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ._types import Record
@@ -19,6 +19,13 @@ def trace_headers() -> dict[str, str]:
     if uses_opentelemetry():
         propagator().inject(headers)
     return headers
+
+
+def call_in_trace[T: Record, Result](handler: Callable[[T], Result], record: T) -> Result:
+    if "traceparent" not in record.headers:
+        return handler(record)
+    with in_trace_of(record):
+        return handler(record)
 
 
 def in_trace_of(record: Record) -> contextlib.AbstractContextManager[None]:

@@ -6,10 +6,12 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+from ._decoding import Received, decode
+from ._encoding import encode, listed, record_to_json, to_json
 from ._handlers import reason_of, verdict_of
 from ._http import EXIT_TIMEOUT, Http
 from ._log import log
-from ._session import Session
+from ._session import Session, fitting_count
 from ._stop import Stop
 from ._stream import follow
 from ._types import (
@@ -24,11 +26,7 @@ from ._types import (
     Subscription,
     WriteFormats,
     checked,
-    encode,
-    listed,
     place_of,
-    record_to_json,
-    to_json,
 )
 
 # Seconds of work for one transaction. A transaction commits a whole poll, so slow work needs small polls.
@@ -75,7 +73,7 @@ class Transformer(Session):
         self._before_failure: set[Place] = set()
         self._give_up_at = math.inf
 
-    async def poll(self) -> list[Record] | None:
+    async def poll(self) -> list[Received] | None:
         """Raises `RecordError` for a record that has failed, when those before it are committed."""
         has_work = not self._failure or (self._before_failure and time.monotonic() < self._give_up_at)
         if has_work and (records := await super().poll()) is not None:
@@ -87,12 +85,13 @@ class Transformer(Session):
             self._failed_at = place
         raise RecordError(*place) from self._failure.error
 
-    def inputs(self, records: list[Record]) -> Iterator[Record]:
+    def inputs(self, records: list[Received]) -> Iterator[Record]:
         """Yields records for `handling`, and fits the next poll to the speed of the work."""
         began = time.monotonic()
         results: list[Result] = []
         self._results = results
-        for record in records:
+        for received in records:
+            record = decode(Record, received, self._spec)
             if self._stop.since and time.monotonic() > self._stop.since + TRANSACTION_GRACE:
                 self._results = None
                 return
@@ -104,8 +103,8 @@ class Transformer(Session):
             if results[-1].error and not self._can_become_dead_letter(results[-1]):
                 return
         if records:
-            fitting = len(records) * TRANSACTION_WORK / max(time.monotonic() - began, 1e-6)
-            self._poll["max_records"] = min(max(int(fitting), 1), self._max_records)
+            fitting = fitting_count(len(records), began, TRANSACTION_WORK)
+            self._poll["max_records"] = min(max(fitting, 1), self._max_records)
 
     @contextlib.contextmanager
     def handling(self, record: Record) -> Iterator[Callable[[Output], None]]:
@@ -196,4 +195,4 @@ class Transformer(Session):
             if error.code != "offset_out_of_range":
                 raise
             return None
-        return first[0] if isinstance(first, list) and first[0].offset == offset else None
+        return decode(Record, first[0], query) if isinstance(first, list) and first[0].offset == offset else None

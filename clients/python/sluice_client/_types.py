@@ -1,21 +1,14 @@
 """Records, options and errors. An option without a comment is the field of the HTTP API with that name."""
 
-import json
 import math
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, Required, TypedDict
 
-from ._texts import TEXT, member_of
-
 Json = dict[str, Any]
 WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
 Header = tuple[str, str | bytes | None]
-BYTES = (bytes, bytearray, memoryview)
-CONTAINERS = (dict, list, tuple)
 CLIENT_CLOSED = "the client is closed"
-JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 class Place(NamedTuple):
@@ -30,26 +23,18 @@ class Place(NamedTuple):
         return self.topic == other.topic and self.partition == other.partition
 
 
-class Received:
+class WithSource:
     """Keeps the source of a record apart from its fields, so that `vars`, `asdict` and `pickle` leave it out."""
 
     __slots__ = ("_source",)
-    _source: tuple[Callable[[], str], Mapping[str, Any]]
+    _source: tuple[object, Mapping[str, Any]]
 
     def __getstate__(self) -> Json:
         return self.__dict__
 
-    def _text_of(self, part: str) -> str | None:
-        """Returns the JSON text of the key or the value, if parsing may have changed it."""
-        if not hasattr(self, "_source"):
-            return None
-        get_text, formats = self._source
-        is_text = formats.get(f"{part}_format", "string") == "string"
-        return None if is_text else member_of(get_text(), part)
-
 
 @dataclass(frozen=True)
-class Record(Received):
+class Record(WithSource):
     """A record of a topic. A key, value or header that does not have the requested format is `bytes`."""
 
     topic: str
@@ -217,6 +202,7 @@ class ConsumeOptions(ReadFormats, total=False):
     filter: Mapping[str, Any]
     client_id: str
     max_records: int
+    """By default 500. In `consume` and `records`, it grows to 2,000 while the handler is fast."""
     max_bytes_total: int
     until: Literal["caught_up"]
     """Returns when the group has processed all records of its topics, also those that other members hold."""
@@ -380,112 +366,3 @@ def place_of(record: Record) -> Place:
 
 def names(topics: str | Sequence[str]) -> list[str]:
     return [topics] if isinstance(topics, str) else list(topics)
-
-
-def decode[AnyRecord: Record](
-    kind: type[AnyRecord], record: Json, formats: Mapping[str, Any], **fields: Any
-) -> AnyRecord:
-    """Returns a record of a response. `fields` are those that `kind` adds to `Record`."""
-    headers = record["headers"]
-    for name in record.get("binary_headers", ()):
-        headers[name] = b64decode(headers[name])
-    if all_headers := record.get("all_headers"):
-        all_headers = [(it["key"], decode_part(it["value"], it.get("value_encoding"), None)) for it in all_headers]
-    decoded = kind(
-        topic=record["topic"],
-        partition=record["partition"],
-        offset=record["offset"],
-        timestamp=record.get("timestamp"),
-        key=decode_part(record.get("key"), record.get("key_encoding"), formats.get("key_format")),
-        value=decode_part(record.get("value"), record.get("value_encoding"), formats.get("value_format")),
-        headers=headers,
-        tombstone=record.get("tombstone", False),
-        all_headers=all_headers,
-        key_error=record.get("key_error"),
-        value_error=record.get("value_error"),
-        **fields,
-    )
-    object.__setattr__(decoded, "_source", (record[TEXT], formats))
-    return decoded
-
-
-def decode_part(data: Any, encoding: str | None, requested_format: str | None) -> Any:
-    is_base64 = encoding is not None or requested_format == "binary"
-    return b64decode(data) if is_base64 and data is not None else data
-
-
-def listed(records: object) -> Iterable[object]:
-    """Returns one record or several as several."""
-    if isinstance(records, (Mapping, str, bytes)) or not isinstance(records, Iterable):
-        return [records]
-    return records
-
-
-def encode(record: object, origin: Record | None = None) -> Json:
-    """Returns a record as a request has it. `origin` is the record from which it was made."""
-    if not isinstance(record, Mapping):
-        raise TypeError(f'expected a record such as {{"value": 1}}, or a list of records, not {type(record).__name__}')
-    if "value" not in record:
-        raise TypeError('a record must have a "value". For a tombstone, it is None')
-    fields: Json = dict(record)
-    # A tombstone with a key needs no mark.
-    needs_mark = origin and origin.value is None and (not origin.tombstone or fields.get("key") is None)
-    if origin and needs_mark and fields["value"] is None:
-        fields.setdefault("tombstone", origin.tombstone)
-    if origin and "headers" in fields:
-        fields.setdefault("all_headers", origin.all_headers)
-    if all_headers := fields.pop("all_headers", None):
-        fields["all_headers"] = [encode_header(*header) for header in all_headers]
-    for part in ("key", "value"):
-        if isinstance(fields.get(part), BYTES):
-            fields |= {part: b64encode(fields[part]).decode(), f"{part}_encoding": "base64"}
-        elif isinstance(fields.get(part), CONTAINERS):
-            check_names(fields[part])
-    headers = record.get("headers") or {}
-    if not isinstance(headers, Mapping):
-        raise TypeError(f"the headers of a record must be a mapping, not {type(headers).__name__}")
-    if headers:
-        check_names(dict(headers))
-        binary = {name: b64encode(value).decode() for name, value in headers.items() if isinstance(value, BYTES)}
-        fields["headers"] = {**headers, **binary}
-        if binary:
-            fields["binary_headers"] = list(binary)
-    return fields
-
-
-def encode_header(name: str, value: object) -> Json:
-    if isinstance(value, BYTES):
-        return {"key": name, "value": b64encode(value).decode(), "value_encoding": "base64"}
-    return {"key": name, "value": value}
-
-
-def record_to_json(fields: Json, origin: Record | None) -> bytes:
-    """Returns the text of an encoded record. An unchanged key or value of `origin` has the text that was read."""
-    if not origin:
-        return to_json(fields)
-    members = []
-    for name, data in fields.items():
-        text = to_json(data)
-        is_passed_on = name in ("key", "value") and data is not None and data is getattr(origin, name)
-        # A `dict` can be the same one, and yet be changed.
-        if is_passed_on and (read := origin._text_of(name)) and to_json(json.loads(read)) == text:
-            text = read.encode()
-        members.append(to_json(name) + b":" + text)
-    return b"{" + b",".join(members) + b"}"
-
-
-def check_names(container: Iterable[object]) -> None:
-    """Refuses the keys that `json` would turn into text. `1` and `"1"` would even become the same."""
-    if isinstance(container, dict):
-        for name in container:
-            if not isinstance(name, str):
-                raise TypeError(f"the keys of a dict in a record must be text, because JSON would not keep {name!r}")
-        container = container.values()
-    for item in container:
-        if isinstance(item, CONTAINERS):
-            check_names(item)
-
-
-def to_json(value: object) -> bytes:
-    """Raises `TypeError` or `ValueError` for anything that JSON cannot hold, such as NaN."""
-    return JSON_ENCODER.encode(value).encode()

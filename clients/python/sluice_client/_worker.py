@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from urllib.parse import quote
 
+from ._decoding import Received, WithRecords, decode
 from ._handlers import HandlerTypeError, reason_of, verdict_of, warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms
 from ._log import log
@@ -27,7 +28,6 @@ from ._types import (
     SluiceError,
     WorkOptions,
     checked,
-    decode,
     names,
     place_of,
 )
@@ -165,7 +165,7 @@ class Worker:
             return all(queue[count] == 0 for count in ("depth", "retrying", "unwritten_dead_letters"))
         return False
 
-    async def _receive(self, count: int) -> list[Json]:
+    async def _receive(self, count: int) -> list[Received]:
         timeout = self._http.poll_timeout(self._request["visibility_ms"])
         wait_ms = EMPTY_CHECK_MS if self._ends_when_empty else poll_wait_ms(timeout)
         body = {**self._request, "max_records": count, "timeout_ms": wait_ms}
@@ -175,7 +175,9 @@ class Worker:
         is_expecting = self._held and self._request.get("order") == "key"
         try:
             async with self._stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
-                response = await self._http.call("POST", f"{self._path}/receive", body, timeout=timeout)
+                response = await self._http.call(
+                    "POST", f"{self._path}/receive", body, timeout=timeout, shape=WithRecords
+                )
                 self._names_topics = False
                 return list(response["messages"])
         except SluiceError as error:
@@ -184,11 +186,11 @@ class Worker:
             self._names_topics = True
         return []
 
-    def _begin(self, received: Json, start: Callable[[Message], Handling]) -> None:
+    def _begin(self, received: Received, start: Callable[[Message], Handling]) -> None:
         now = time.monotonic()
-        delivery = {"delivery_count": received["delivery_count"], "replay": received.get("replay")}
+        delivery = {"delivery_count": received.delivery_count, "replay": received.replay, "_abort": Abort()}
         message = decode(Message, received, self._request, **delivery)
-        job = Job(message, received["receipt"], received_at=now, renewed_at=now)
+        job = Job(message, received.receipt, received_at=now, renewed_at=now)
         self._held[job.receipt] = job
         if self._stop.is_set:
             self._end(job, RELEASE_AT_STOP)

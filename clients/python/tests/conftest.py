@@ -7,7 +7,7 @@ import re
 import subprocess
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from support import DEADLINE, Node, wait_until
 
@@ -30,7 +30,7 @@ def node(tmp_path_factory):
     try:
         wait_until(announcement)
         url = announcement()[1]
-        with httpx.Client(base_url=url, timeout=DEADLINE, trust_env=False) as http:
+        with httpx2.Client(base_url=url, timeout=DEADLINE, trust_env=False) as http:
             yield Node(url, http, iter(TOPICS))
     finally:
         process.kill()

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-import httpx
+import httpx2
 
 # Seconds.
 DEADLINE = 60
@@ -15,7 +15,7 @@ DEADLINE = 60
 @dataclass
 class Node:
     url: str
-    http: httpx.Client
+    http: httpx2.Client
     unused_topics: Iterator[str]
 
     def configure(self, queue, **settings):
@@ -48,7 +48,7 @@ class Node:
         return messages[0]
 
 
-class Network(httpx.AsyncHTTPTransport):
+class Network(httpx2.AsyncHTTPTransport):
     """Records the requests to the node. `before` has an async function for some kinds of request (the last part
     of the path), which gets each one first, and can delay it, raise, or return a response in the node's place."""
 

@@ -6,8 +6,9 @@ import json
 import logging
 import re
 import threading
+from types import SimpleNamespace
 
-import httpx
+import httpx2
 import pytest
 from sluice_client import AsyncClient, Client, RecordError, SluiceError
 from support import Network, forever, until, wait_until
@@ -74,7 +75,7 @@ async def test_a_consumer_that_awaits_a_cancelled_task_fails_at_its_record(node,
 async def test_a_commit_whose_partitions_have_moved_is_no_failure(node, topic, caplog):
     async def refuse(request):
         code = "partition_not_assigned"
-        return httpx.Response(409, json={"type": f"urn:sluice:error:{code}", "code": code})
+        return httpx2.Response(409, json={"type": f"urn:sluice:error:{code}", "code": code})
 
     node.write(topic, [7])
     network = Network(commit=refuse)
@@ -87,7 +88,7 @@ async def test_a_commit_whose_partitions_have_moved_is_no_failure(node, topic, c
 async def test_each_session_keeps_one_connection_of_its_own(node, topic):
     """Behind a load balancer of connections, each connection can lead to another node."""
     node.write(topic, range(30))
-    upstream = httpx.URL(node.url)
+    upstream = httpx2.URL(node.url)
     # For each connection, the sessions whose requests it has carried, and "produce".
     users = []
     closed = []
@@ -204,7 +205,7 @@ def test_a_call_on_the_thread_of_the_client_raises():
 
 def test_on_gap_runs_on_the_thread_of_the_caller():
     async def report_gap(request):
-        return httpx.Response(200, text='{"event": "gap"}\n')
+        return httpx2.Response(200, text='{"event": "gap"}\n')
 
     threads = []
     with Client(transport=Network(stream=report_gap)) as client:
@@ -215,7 +216,7 @@ def test_on_gap_runs_on_the_thread_of_the_caller():
 @pytest.mark.parametrize("event", ["gap", "recreated"])
 def test_a_stream_that_has_missed_records_raises_without_on_gap(event):
     async def report_gap(request):
-        return httpx.Response(200, text=json.dumps({"event": event, "topic": "orders", "cursor": "behind"}) + "\n")
+        return httpx2.Response(200, text=json.dumps({"event": event, "topic": "orders", "cursor": "behind"}) + "\n")
 
     with Client(transport=Network(stream=report_gap)) as client, pytest.raises(SluiceError, match="on_gap") as raised:
         list(client.stream("orders"))
@@ -227,9 +228,9 @@ def test_a_consumer_logs_the_records_that_kafka_has_deleted(caplog):
     record = {"topic": "orders", "partition": 0, "offset": 15, "timestamp": 0, "key": None, "value": 1, "headers": {}}
 
     async def respond(request):
-        return httpx.Response(200, json={"cursor": "c", "records": [record], "gaps": [gap], "offsets": {}})
+        return httpx2.Response(200, json={"cursor": "c", "records": [record], "gaps": [gap], "offsets": {}})
 
-    with Client(transport=httpx.MockTransport(respond)) as client:
+    with Client(transport=httpx2.MockTransport(respond)) as client:
         client.consume("orders", lambda _: client.stop(), group="billing")
     assert caplog.text.count(str(gap)) == 1
 
@@ -253,3 +254,23 @@ def test_pages_continue_at_their_cursor(node, topic):
         second = client.read_page(topic, after=first.cursor, **options)
     pages = [([record.value for record in page.records], page.has_more) for page in (first, second)]
     assert pages == [([1, 2], True), ([3], False)]
+
+
+@pytest.mark.parametrize(("seconds", "options", "size"), [(0, {}, 2_000), (1, {}, 500), (0, {"max_records": 600}, 600)])
+def test_polls_grow_only_for_a_fast_handler(node, topic, monkeypatch, seconds, options, size):
+    node.write(topic, range(3))
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("sluice_client._session.time", clock)
+
+    def handle(record):
+        clock.now += seconds
+
+    network = Network()
+    with Client(node.url, transport=network) as client:
+        client.consume(topic, handle, group=topic, auto_offset_reset="earliest", until="caught_up", **options)
+    assert network.bodies("consume")[-1]["max_records"] == size
+
+
+def test_a_transport_of_another_library_is_refused_with_advice():
+    with pytest.raises(TypeError, match="httpx2"):
+        Client(transport=object())

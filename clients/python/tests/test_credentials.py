@@ -4,7 +4,7 @@ import base64
 import itertools
 import logging
 
-import httpx
+import httpx2
 import pytest
 from sluice_client import AsyncClient, Record, SluiceError, _credentials
 from support import Network, Node, kind_of
@@ -20,12 +20,12 @@ class Gate(Network):
         self.valid = valid
         self.refused: list[str] = []
 
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
         basic = base64.b64encode(f"shop:{self.valid}".encode()).decode()
         if request.headers.pop("authorization") in (f"Bearer {self.valid}", f"Basic {basic}"):
             return await super().handle_async_request(request)
         self.refused.append(kind_of(request))
-        return httpx.Response(401, json=UNAUTHORIZED)
+        return httpx2.Response(401, json=UNAUTHORIZED)
 
 
 async def test_a_request_is_repeated_at_once_with_a_renewed_token(
@@ -90,3 +90,15 @@ async def test_a_revoked_credential_ends_a_call(
         with pytest.raises(SluiceError, match="unauthorized"):
             await client.work(topic, print)
     assert (len(gate.refused) > 1) == waits
+
+
+async def test_the_key_of_the_environment_is_the_default(
+    node: Node, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLUICE_API_KEY", "of-environment")
+    network = Network()
+    for options in [{}, {"token": "own"}, {"token": ""}, {"user": "a", "password": "b"}]:
+        async with AsyncClient(node.url, transport=network, **options) as client:
+            await client.read_page(topic)
+    sent = [request.headers.get("authorization") for request in network.requests]
+    assert sent == ["Bearer of-environment", "Bearer own", None, "Basic YTpi"]

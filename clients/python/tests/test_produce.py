@@ -7,8 +7,10 @@ import socket
 import threading
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
+from decimal import Decimal
 
-import httpx
+import httpx2
 import pytest
 from opentelemetry import trace
 from sluice_client import AsyncClient, Client, ProduceError, Written
@@ -66,7 +68,7 @@ async def test_a_later_call_does_not_overtake_a_retried_one(node, topic):
     async def refuse_first(request):
         if not later:
             later.append(asyncio.create_task(client.produce(topic, {"value": "second"})))
-            raise httpx.ConnectError("refused")
+            raise httpx2.ConnectError("refused")
 
     async with AsyncClient(node.url, transport=Network(produce=refuse_first)) as client:
         await client.produce(topic, {"value": "first"})
@@ -77,7 +79,7 @@ async def test_a_later_call_does_not_overtake_a_retried_one(node, topic):
 async def test_each_call_chooses_what_follows_a_lost_response(node, topic):
     async def lose_first(request):
         if len(network.requests) == 1:
-            raise httpx.ReadError("reset")
+            raise httpx2.ReadError("reset")
 
     network = Network(produce=lose_first)
     async with AsyncClient(node.url, transport=network) as client:
@@ -90,7 +92,7 @@ async def test_each_call_chooses_what_follows_a_lost_response(node, topic):
 
 async def test_a_call_that_expires_or_is_cancelled_is_not_sent_again(node, topic):
     async def refuse(request):
-        raise httpx.ConnectError("refused")
+        raise httpx2.ConnectError("refused")
 
     network = Network(produce=refuse)
     async with AsyncClient(node.url, transport=network) as client:
@@ -152,11 +154,20 @@ def test_all_kinds_of_bytes_are_stored_as_they_are(node, topic):
         {"value": {"nested": b"bytes"}},
         {"topic": "other", "value": 1},
         {"value": [{1: "a", "1": "b"}]},
+        {"value": 1, "headers": {1: "a"}},
+        *({"value": [lost]} for lost in ({1}, Decimal(1), date(2026, 1, 31), Written(0, 0, 0), float("inf"), "\ud800")),
     ],
 )
 def test_a_record_is_refused_rather_than_changed(record):
     with Client() as client, pytest.raises((TypeError, ValueError)):
         client.produce("orders", record)
+
+
+def test_tuples_and_subclasses_are_written_as_json(node, topic):
+    subclasses = [type("Own", (kind,), {})(value) for kind, value in [(str, "a"), (int, 10**30), (float, 0.5)]]
+    with Client(node.url) as client:
+        client.produce(topic, {"value": (*subclasses, True, None)})
+    assert node.values(topic) == [["a", 10**30, 0.5, True, None]]
 
 
 async def test_refused_calls_leave_the_others_in_one_request(node, topic):
@@ -174,7 +185,7 @@ async def test_refused_calls_leave_the_others_in_one_request(node, topic):
 
 async def test_a_request_that_a_proxy_finds_too_large_is_halved(node, topic):
     async def limit_size(request):
-        return httpx.Response(413) if len(request.content) > 1_000 else None
+        return httpx2.Response(413) if len(request.content) > 1_000 else None
 
     records = numbered(8)
     records[3]["value"] = "x" * 1_000
@@ -194,7 +205,7 @@ async def test_an_unavailable_partition_delays_only_its_keys(node, topic, partit
         if partition == "is silent":
             await has_recovered.wait()
         unavailable = {"error": {"code": "kafka_unavailable"}}
-        return httpx.Response(200, json={"offsets": [unavailable] * len(records)})
+        return httpx2.Response(200, json={"offsets": [unavailable] * len(records)})
 
     network = Network(produce=fail_for_key)
     async with AsyncClient(node.url, transport=network) as client:

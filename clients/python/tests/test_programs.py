@@ -9,7 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from support import DEADLINE
 
@@ -50,7 +50,7 @@ def test_one_client_serves_django_under_gunicorn(node, topic, options):
         ]
         with (
             running(node, topic, *arguments, pass_fds=[listener.fileno()]),
-            httpx.Client(base_url=url, timeout=DEADLINE, trust_env=False) as http,
+            httpx2.Client(base_url=url, timeout=DEADLINE, trust_env=False) as http,
             ThreadPoolExecutor(8) as pool,
         ):
             responses = list(pool.map(http.get, ["/order", "/unrelated"] * 10))

@@ -10,7 +10,7 @@ import socket
 import threading
 import time
 
-import httpx
+import httpx2
 import pytest
 from opentelemetry import trace
 from sluice_client import AsyncClient, Client, Reject, RetryLater, SluiceError
@@ -30,7 +30,7 @@ async def work_until(client, queue, handler, condition, **options):
 
 def respond(result):
     async def hook(request):
-        return httpx.Response(200, json={"results": [result] * len(json.loads(request.content)["receipts"])})
+        return httpx2.Response(200, json={"results": [result] * len(json.loads(request.content)["receipts"])})
 
     return hook
 
@@ -167,7 +167,7 @@ async def test_the_result_finished_is_final(node, queue, caplog):
 
 async def test_a_refused_acknowledgement_ends_the_worker(node, queue):
     async def deny(request):
-        return httpx.Response(403, json={"type": "urn:sluice:error:access_denied", "code": "access_denied"})
+        return httpx2.Response(403, json={"type": "urn:sluice:error:access_denied", "code": "access_denied"})
 
     node.write(queue, [0])
     async with AsyncClient(node.url, transport=Network(ack=deny)) as client:

@@ -11,7 +11,7 @@ is_forking = threading.Event()
 
 
 def hold_import(event, arguments):
-    if event == "import" and arguments[0].startswith("httpcore."):
+    if event == "import" and arguments[0].startswith("httpcore2."):
         is_importing.set()
         is_forking.wait()
 

@@ -30,6 +30,6 @@ def handle(message):
     client.stop()
 
 
-# At this level, asyncio, httpx and httpcore log too.
+# At this level, asyncio, httpx2 and httpcore2 log too.
 logging.basicConfig(level=logging.DEBUG, handlers=[Handler()])
 client.work(os.environ["TOPIC"], handle)

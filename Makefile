@@ -116,6 +116,9 @@ clients/typescript/dist: $(TOOLS)/typescript $(wildcard clients/typescript/src/*
 bench-clients: $(TOOLS)/bench ## measure the client libraries beside BullMQ, and print a table (Python, Node; Debian: redis-server)
 	$(TOOLS)/bench/bin/python clients/bench/run $(ARGS)
 
+bench-native-clients: $(TOOLS)/bench ## measure the client libraries beside confluent-kafka and KafkaJS, and print a table (Python, Node)
+	$(TOOLS)/bench/bin/python clients/bench/native/run $(ARGS)
+
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
 

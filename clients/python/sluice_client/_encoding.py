@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from ._decoding import from_json, text_of
+from ._numbers import keep_number_texts
 from ._types import Json, Record
 
 BYTES = (bytes, bytearray, memoryview)
@@ -59,11 +60,11 @@ def encode_header(name: str, value: object) -> Json:
 
 
 def record_to_json(fields: Json, origin: Record | None) -> bytes:
-    """Returns the text of an encoded record. An unchanged key or value of `origin` has the text that was read."""
+    """Returns the text of an encoded record. What is unchanged from `origin` has the text that was read."""
     text = to_json(fields)
     if not origin:
         return text
-    kept = {}
+    kept: Json = {}
     for part in PARTS:
         data = fields.get(part)
         read = text_of(origin, part)
@@ -72,6 +73,8 @@ def record_to_json(fields: Json, origin: Record | None) -> bytes:
         # A `dict` can be the same one, and yet be changed.
         if data is getattr(origin, part) and unchecked_json(data) == unchecked_json(from_json(read)):
             kept[part] = read
+        elif (with_texts := keep_number_texts(data, read)) is not data:
+            kept[part] = with_texts
     return unchecked_json(fields | kept) if kept else text
 
 

@@ -63,5 +63,18 @@ def test_the_changes_of_a_record_are_written(node: Node, topic: str) -> None:
         del record.headers["b"]
         client.produce(topic, record, key_format="json")
     _, value, headers = stored(node, topic)[-1]
-    assert value == '{"b":3,"1":[0,100.0,"é\\"]"]}'
+    assert value == '{"b":3,"1":[0,1e2,"é\\"]"]}'
     assert headers == [HEADERS[0], HEADERS[2]]
+
+
+def test_a_changed_record_keeps_the_text_of_its_other_numbers(node: Node, topic: str) -> None:
+    text = '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5}],"rate":0.1234567890123456789,"old":3.10}'
+    node.http.post(f"/api/topics/{topic}/produce?value_format=string", json={"records": [{"value": text}]})
+    with Client(node.url) as client:
+        [record] = read(client, topic)
+        record.value.update(own=1.0, old=3.2, renamed=record.value.pop("rate"), inner={"a": record.value["a"]})
+        client.produce(topic, record)
+    assert node.read(topic, "string")[-1]["value"] == (
+        '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5}],"old":3.2,"own":1.0,'
+        '"renamed":0.1234567890123456789,"inner":{"a":1.000000000000000001}}'
+    )

@@ -6,7 +6,7 @@ import type { Json } from "./types.js";
 const LONG_INTEGER = /(?:^|[-:,[\s])(\d{16,})(?=$|[,\]}\s])/g;
 /** Rules out most texts five times faster. V8 skips ahead only if the digits are written out, not with `{16}`. */
 const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
-const INTEGER = /^-?\d+$/;
+export const INTEGER = /^-?\d+$/;
 const SEPARATORS = " \t\r\n,:";
 const ENDS_OF_LITERAL = " \t\r\n,]}";
 
@@ -14,7 +14,7 @@ export type Replacer = (this: Json, name: string, value: unknown) => unknown;
 
 /** A JSON text that `stringify` writes as it is. */
 export class RawJson {
-  constructor(readonly text: string) {}
+  constructor(public text: string) {}
 }
 
 let randomPlaceholder: string | undefined;

@@ -4,10 +4,12 @@
  */
 
 import { itemsOf, mayHaveLongInteger, memberOf, parse, RawJson, type Replacer, stringify } from "./json.js";
+import { keepNumberTexts, mayHaveUnusualNumber } from "./numbers.js";
 import type { Header, Json, ReadOptions } from "./types.js";
 
-/** The member of a parsed record that returns its text. */
-const TEXT = Symbol("text");
+// The members of a parsed record that say where its text is.
+const SOURCE = Symbol("source");
+const INDEX = Symbol("index");
 /** The member of a record that has its `Origin`. It is not enumerable, so logs and comparisons leave it out. */
 const ORIGIN = Symbol("origin");
 
@@ -17,23 +19,42 @@ export function parseResponse(text: string): Json {
   const name = response?.records ? "records" : "messages";
   if (!Array.isArray(response?.[name])) return response;
   if (mayHaveLongInteger(text)) response = parse(text);
-  const textOf = finderOfItems(text, name);
-  for (const [index, record] of response[name].entries()) record[TEXT] = textOf.bind(null, index);
+  const source = new Source(text, name);
+  for (const [index, record] of response[name].entries()) {
+    record[SOURCE] = source;
+    record[INDEX] = index;
+  }
   return response;
-}
-
-/** It has a scope of its own, so that a record does not keep all others of its response in memory. */
-function finderOfItems(text: string, name: string): (index: number) => string | undefined {
-  let items: string[] | undefined;
-  return (index) => {
-    items ??= itemsOf(memberOf(text, name));
-    return items[index];
-  };
 }
 
 /** Parses the data of a stream's event. */
 export function parseRecord(text: string): Json {
-  return Object.assign(parse(text), { [TEXT]: () => text });
+  const record = parse(text);
+  record[SOURCE] = new Source(text);
+  return record;
+}
+
+/** The text of one record, or of a response that has its records in the member `name`. */
+class Source {
+  private items?: string[];
+  private isUnusual?: boolean;
+
+  constructor(
+    private readonly text: string,
+    private readonly name?: string,
+  ) {}
+
+  /** This is much faster than `textOf`. */
+  get mayHaveUnusualNumber(): boolean {
+    this.isUnusual ??= mayHaveUnusualNumber(this.text);
+    return this.isUnusual;
+  }
+
+  textOf(index: number): string {
+    if (!this.name) return this.text;
+    this.items ??= itemsOf(memberOf(this.text, this.name));
+    return this.items[index] as string;
+  }
 }
 
 export class Origin {
@@ -59,14 +80,19 @@ export class Origin {
     const needsMark = received.tombstone === false || (fields.key ?? null) === null;
     if (fields.value === null && needsMark) fields.tombstone ??= received.tombstone;
     if (fields.headers) fields.all_headers ??= this.allHeaders;
+    const source: Source = received[SOURCE];
     const formatOf = { key: formats.key_format ?? "string", value: formats.value_format };
     for (const part of ["key", "value"] as const) {
       const data = fields[part];
-      if (data === null || data !== received[part] || formatOf[part] === "string") continue;
-      const text = memberOf(received[TEXT](), part);
+      const isUnchanged = data === received[part];
+      const mayHaveNumber = typeof data === "number" || typeof data === "object";
+      if (data === null || formatOf[part] === "string" || fields[`${part}_encoding`]) continue;
+      if (!isUnchanged && !(mayHaveNumber && source.mayHaveUnusualNumber)) continue;
+      const text = memberOf(source.textOf(received[INDEX]), part);
       const json = stringify(data, replacer);
       // An object can be the same one, and yet be changed.
-      if (json !== text && json === stringify(parse(text))) fields[part] = new RawJson(text);
+      const isPassedOn = json === text || (isUnchanged && json === stringify(parse(text)));
+      fields[part] = new RawJson(isPassedOn ? text : keepNumberTexts(json, text));
     }
   }
 }

@@ -127,14 +127,14 @@ function encode(record: NewRecord, traceHeaders?: RecordHeaders, origin?: Origin
   if (typeof fields.value?.toJSON === "function" && fields.value.toJSON("value") === null) {
     throw new TypeError("the toJSON of a record's value returns null. For a tombstone, pass null");
   }
-  origin?.restore(fields, refuseLoss);
-  if (fields.all_headers) fields.all_headers = fields.all_headers.map(encodeHeader);
   for (const part of ["key", "value"]) {
     const bytes = asBytes(fields[part]);
     if (!bytes) continue;
     fields[part] = bytes.toBase64();
     fields[`${part}_encoding`] = "base64";
   }
+  origin?.restore(fields, refuseLoss);
+  if (fields.all_headers) fields.all_headers = fields.all_headers.map(encodeHeader);
   const headers = record.headers ?? {};
   if (typeOf(headers) !== "Object") throw new TypeError(`headers must be a plain object, not ${typeOf(headers)}`);
   if (traceHeaders && headers.traceparent === undefined) fields.headers = { ...headers, ...traceHeaders };

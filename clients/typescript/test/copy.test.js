@@ -87,6 +87,17 @@ describe("what was read", { concurrency: true }, () => {
     assert.deepEqual(values, ['{"id":-9007199254740993,"seen":true}', null, null]);
   });
 
+  test("keeps the text of its other numbers if it is changed", async (t) => {
+    const same = '"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5}]';
+    const text = `{${same},"rate":0.1234567890123456789,"old":3.10,"id":9007199254740993}`;
+    const change = ({ value: { rate, ...others } }) => ({
+      value: { ...others, old: 3.2, id: others.id - 1n, own: 1, renamed: rate, inner: { a: others.a } },
+    });
+    const { output } = await transformed(t, [text], change);
+    const added = '"own":1,"renamed":0.1234567890123456789,"inner":{"a":1.000000000000000001}';
+    assert.equal(output[0].value, `{${same},"old":3.2,"id":9007199254740992,${added}}`);
+  });
+
   test("keeps its repeated headers as a dead letter", async (t) => {
     const { input, output } = await transformed(t, ["1"], () => assert.fail("a bad record"));
     assert.deepEqual(output[0].all_headers.slice(0, HEADERS.length), input[0].all_headers);

@@ -89,6 +89,8 @@ def finish(record: Record) -> OutputRecord:
         raise RuntimeError("not yet")
     if isinstance(record.value, dict) and "is_refused" in record.value:
         return {"topic": f"{name}-out", "value": None}
+    if isinstance(record.value, dict) and "is_extended" in record.value:
+        return {"topic": f"{name}-out", "key": record.key, "value": {**record.value, "added": 1}}
     return {"topic": f"{name}-out", "key": record.key, "value": record.value}
 
 

@@ -35,7 +35,7 @@ function showFailure(error: unknown) {
 }
 
 async function handle(record: KafkaRecord) {
-  const { work_ms = 0, blocks, gate, number, fail, failures = 0, is_refused } = record.value ?? {};
+  const { work_ms = 0, blocks, gate, number, fail, failures = 0, is_refused, is_extended } = record.value ?? {};
   if (blocks) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, work_ms);
   else await setTimeout(work_ms);
   if (gate) console.log(`waiting at ${number}`);
@@ -44,7 +44,7 @@ async function handle(record: KafkaRecord) {
   if (fail) throw new (fail === "reject" ? Reject : Error)(`a bad job \ud800${".".repeat(500)}`);
   if ((record as Message).delivery_count <= failures) throw new Error("not yet");
   if (is_refused) return { topic: `${name}-out`, value: null };
-  return { topic: `${name}-out`, key: record.key, value: record.value };
+  return { topic: `${name}-out`, key: record.key, value: is_extended ? { ...record.value, added: 1 } : record.value };
 }
 
 async function write(lane: number) {

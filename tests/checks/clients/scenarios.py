@@ -417,11 +417,13 @@ def copy(stage):
     """`transform` passes on the texts that parsing would change."""
     topic = stage.topic
     values = ["null", None, '{"b": 2.50, "1": [-0, 1e2]}', "0.1234567890123456789"]
+    values.append('{"exact":1.000000000000000001,"is_extended":true}')
     records = [{"key": "a", "value": value} for value in values]
     stage.ask("POST", f"/api/topics/{topic}/produce?value_format=string", {"records": records})
     program = stage.call("transform", topic, group=topic, auto_offset_reset="earliest")
     stage.wait("the output is readable", lambda: len(stage.read(f"{topic}-out")) >= len(values))
     program.stop(signal.SIGTERM)
+    values[-1] = '{"exact":1.000000000000000001,"is_extended":true,"added":1}'
     stage.expect("output", [record["value"] for record in stage.read(f"{topic}-out", "&value_format=string")], values)
 
 

@@ -92,8 +92,8 @@ export class Http {
     return Math.min(Math.max(lifetime_ms / 4, MIN_POLL_TIMEOUT_MS), this.timeout);
   }
 
-  /** Makes one attempt, and yields the text of a successful response as it arrives. */
-  async *open(method: string, path: string, request: Request): AsyncGenerator<string> {
+  /** Makes one attempt, and yields the body of a successful response as it arrives. */
+  async *open(method: string, path: string, request: Request): AsyncGenerator<Uint8Array> {
     const { signal, timeout = this.timeout, bodyTimeout = timeout } = request;
     const node = this.current;
     const url = new URL(this.urls[node] + path);
@@ -136,11 +136,10 @@ export class Http {
       }
       if (response instanceof SluiceError) throw response;
       if (path !== LIVENESS_PATH) this.credentials.noteAccepted();
-      const decoder = new TextDecoder();
       for (;;) {
         const chunk = await inTime(response.read(), bodyTimeout);
         if (!chunk) break;
-        yield decoder.decode(chunk, { stream: true });
+        yield chunk;
       }
       isComplete = true;
     } catch (error) {
@@ -169,8 +168,7 @@ export class Http {
   }
 
   async once(method: string, path: string, request: Request): Promise<Json> {
-    let text = "";
-    for await (const chunk of this.open(method, path, request)) text += chunk;
+    const text = textOf(await Array.fromAsync(this.open(method, path, request)));
     try {
       return method === "DELETE" ? undefined : parseResponse(text);
     } catch {
@@ -282,11 +280,20 @@ function isUnsent(error: Json): boolean {
 }
 
 async function readText(response: OpenResponse): Promise<string> {
-  const decoder = new TextDecoder();
-  let text = "";
-  for (let chunk = await response.read(); chunk; chunk = await response.read())
-    text += decoder.decode(chunk, { stream: true });
-  return text;
+  const chunks: Uint8Array[] = [];
+  for (let chunk = await response.read(); chunk; chunk = await response.read()) chunks.push(chunk);
+  return textOf(chunks);
+}
+
+/** Decoding all bytes at once is several times faster than decoding them as a stream. */
+function textOf(chunks: Uint8Array[]): string {
+  const bytes = new Uint8Array(chunks.reduce((length, chunk) => length + chunk.length, 0));
+  let offset = 0;
+  for (const chunk of chunks) {
+    bytes.set(chunk, offset);
+    offset += chunk.length;
+  }
+  return new TextDecoder().decode(bytes);
 }
 
 function errorOf({ status, retryAfter }: OpenResponse, text: string): SluiceError {

@@ -7,6 +7,7 @@ const LONG_INTEGER = /(?:^|[-:,[\s])(\d{16,})(?=$|[,\]}\s])/g;
 /** Rules out most texts five times faster. V8 skips ahead only if the digits are written out, not with `{16}`. */
 const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
 export const INTEGER = /^-?\d+$/;
+const MAX_PLAIN_DEPTH = 100;
 const SEPARATORS = " \t\r\n,:";
 const ENDS_OF_LITERAL = " \t\r\n,]}";
 
@@ -39,8 +40,10 @@ export function parse(text: string): Json {
   );
 }
 
-/** Like `JSON.stringify`, but it also writes a `bigint` and a `RawJson`. `replacer` gets all other values. */
+/** Like `JSON.stringify`, but it also writes a `bigint` and a `RawJson`. `replacer` checks all other values. */
 export function stringify(value: unknown, replacer?: Replacer): string {
+  // A replacer makes `JSON.stringify` several times slower.
+  if (isPlain(value)) return JSON.stringify(value);
   const texts: string[] = [];
   const json = JSON.stringify(value, function (name, each) {
     if (typeof each === "bigint") texts.push(`${each}`);
@@ -50,6 +53,21 @@ export function stringify(value: unknown, replacer?: Replacer): string {
   });
   let next = 0;
   return texts.length ? json.replaceAll(`"${placeholder()}"`, () => texts[next++] as string) : json;
+}
+
+/** Whether `JSON.stringify` certainly keeps a value as it is. The limit of the depth ends a cycle. */
+function isPlain(value: Json, depth = 0): boolean {
+  if (typeof value === "string" || typeof value === "boolean" || value === null) return true;
+  if (typeof value === "number") return Number.isFinite(value);
+  if (typeof value !== "object" || value.toJSON || depth > MAX_PLAIN_DEPTH) return false;
+  if (Array.isArray(value)) {
+    // Unlike `every`, this visits the holes.
+    for (const item of value) if (!isPlain(item, depth + 1)) return false;
+    return true;
+  }
+  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  for (const name in value) if (value[name] !== undefined && !isPlain(value[name], depth + 1)) return false;
+  return true;
 }
 
 /** Returns the texts of the items of a valid array, or of the names and values of an object in turn. */

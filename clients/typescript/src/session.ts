@@ -10,6 +10,10 @@ import type { ConsumeOptions, Json, KafkaRecord, Subscription } from "./types.js
 const COMMIT_INTERVAL_MS = 5_000;
 /** With `until`, how long a poll waits before the node checks whether the group has caught up. */
 const CAUGHT_UP_CHECK_MS = 500;
+// Without `max_records`, a poll asks for what the handler finishes in `QUICK_WORK_MS`, within these limits.
+const USUAL_RECORDS = 500;
+const MOST_RECORDS = 2_000;
+const QUICK_WORK_MS = 100;
 
 /** A member of a consumer group. */
 export class Session {
@@ -35,7 +39,7 @@ export class Session {
     protected readonly options: ConsumeOptions,
   ) {
     this.http = http.forSession();
-    const { group, signal, max_records = 500, max_bytes_total, until, ...others } = options;
+    const { group, signal, max_records = USUAL_RECORDS, max_bytes_total, until, ...others } = options;
     // With an id, subscribe can be repeated.
     const { consumer_id = defaultId(), value_format = "json" } = others;
     this.spec = { ...others, consumer_id, value_format, group_id: group, ...subscriptionFields(topics) };
@@ -66,6 +70,7 @@ export class Session {
     let current: Place | undefined;
     try {
       for await (const records of this.polls()) {
+        const began = performance.now();
         for (const record of records) {
           current = placeOf(record);
           yield record;
@@ -73,6 +78,10 @@ export class Session {
           current = undefined;
           await this.stop.letEventsRun();
           if (this.stop.isSet) break;
+        }
+        if (records.length && !this.options.max_records) {
+          const fitting = fittingCount(records.length, began, QUICK_WORK_MS);
+          this.pollBody.max_records = Math.min(Math.max(fitting, USUAL_RECORDS), MOST_RECORDS);
         }
       }
     } finally {
@@ -185,6 +194,10 @@ export class Session {
     this.stopRenewal?.();
   }
 }
+
+/** Returns how many records fit into `ms`, if `handled` have taken the time since `began`. */
+export const fittingCount = (handled: number, began: number, ms: number) =>
+  Math.floor((handled * ms) / (performance.now() - began));
 
 function subscriptionFields(topics: Subscription): object {
   if (typeof topics === "string" || Array.isArray(topics)) return { topics: [topics].flat() };

@@ -27,11 +27,12 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
   for (let attempt = 0; !signal?.aborted; attempt++) {
     let ending: Json;
     try {
+      const decoder = new TextDecoder();
       let rest = "";
       let retry_ms = 0;
       const request = { query, signal, headers: HEADERS, timeout, bodyTimeout: BODY_TIMEOUT_MS, isBulkRead: true };
       for await (const chunk of http.open("GET", path, request)) {
-        const blocks = (rest + chunk).split("\n\n");
+        const blocks = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
         rest = blocks.pop() ?? "";
         for (const { event, id, data, retry } of blocks.map(fieldsOf)) {
           signal?.throwIfAborted();
@@ -81,5 +82,10 @@ function unlessAborted(error: unknown, signal?: AbortSignal): void {
 
 /** Parses a Server-Sent Event. Sluice writes each field on one line. */
 function fieldsOf(block: string): { [name: string]: string | undefined } {
-  return Object.fromEntries(block.split("\n").map((line) => /^(\w*):? ?(.*)/s.exec(line)?.slice(1) ?? []));
+  const fields: { [name: string]: string } = {};
+  for (const line of block.split("\n")) {
+    const colon = line.indexOf(":");
+    if (colon > 0) fields[line.slice(0, colon)] = line.slice(colon + 1).trimStart();
+  }
+  return fields;
 }

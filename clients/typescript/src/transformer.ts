@@ -11,7 +11,7 @@ import {
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
 import { Origin } from "./origin.js";
 import { bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
-import { Session } from "./session.js";
+import { fittingCount, Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
 import { handleInTrace } from "./trace.js";
@@ -92,7 +92,7 @@ export class Transformer extends Session {
       await this.stop.letEventsRun();
     }
     if (records.length) {
-      const fitting = Math.floor((records.length * TRANSACTION_WORK_MS) / (performance.now() - began));
+      const fitting = fittingCount(records.length, began, TRANSACTION_WORK_MS);
       this.pollBody.max_records = Math.min(Math.max(fitting, 1), this.maxRecords);
     }
     return results;

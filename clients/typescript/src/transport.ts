@@ -5,6 +5,8 @@ import type { Json } from "./types.js";
 
 /** The same as in Node's `fetch`. */
 const CONNECT_TIMEOUT_MS = 10_000;
+/** Each chunk is a call of the thread pool, and the default is a quarter of this. */
+const DECOMPRESSED_CHUNK_BYTES = 64 * 1024;
 
 export interface Exchange {
   method: string;
@@ -54,7 +56,7 @@ function copyOfGlobalAgent({ Agent, globalAgent }: Json): unknown {
 
 function sendWithNode(http: Json, agent: unknown, url: URL, exchange: Exchange): Promise<OpenResponse> {
   const { method, body, signal } = exchange;
-  const headers = { "accept-encoding": "gzip", ...exchange.headers };
+  const headers = { "accept-encoding": "zstd", ...exchange.headers };
   return new Promise((resolve, reject) => {
     const request = http.request(url.href, { method, headers, signal, agent });
     request.on("error", reject);
@@ -82,8 +84,8 @@ function limitConnecting(socket: Json): void {
 }
 
 function decompressed(response: Json): AsyncIterable<Uint8Array> {
-  if (response.headers["content-encoding"] !== "gzip") return response;
-  const gunzip = nodeProcess.getBuiltinModule("node:zlib").createGunzip();
+  if (response.headers["content-encoding"] !== "zstd") return response;
+  const zstd = nodeProcess.getBuiltinModule("node:zlib").createZstdDecompress({ chunkSize: DECOMPRESSED_CHUNK_BYTES });
   // The reader of the result gets the errors.
-  return nodeProcess.getBuiltinModule("node:stream").pipeline(response, gunzip, () => {});
+  return nodeProcess.getBuiltinModule("node:stream").pipeline(response, zstd, () => {});
 }

@@ -110,3 +110,22 @@ test("pages continue at their cursor", async (t) => {
   assert.deepEqual([first.has_more, second.has_more], [true, false]);
   assert.deepEqual([...first.records, ...second.records].map((record) => record.value).sort(), range(3));
 });
+
+test("polls grow only for a fast handler", async (t) => {
+  const topic = await newTopic(range(3));
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  for (const [ms, max_records, size] of [
+    [0, undefined, 2_000],
+    [1_000, undefined, 500],
+    [0, 600, 600],
+  ]) {
+    const spy = new Spy(t);
+    const handle = () => {
+      now += ms;
+    };
+    const options = { group: `${topic}-${size}`, auto_offset_reset: "earliest", until: "caught_up", max_records };
+    await spy.client.consume(topic, handle, options);
+    assert.equal(spy.bodies("consume").at(-1).max_records, size);
+  }
+});

@@ -119,8 +119,8 @@ class AsyncClient:
         Concurrent calls with the same topic and options share requests, and keep the order of each key. While
         64 MiB of calls are unfinished, a new one fails at once with `overloaded`.
 
-        Without `exactly_once`, records that were certainly not written are sent again, and are then stored
-        behind the others. Raises `ProduceError`, with the result of each record, unless all are written.
+        Without `exactly_once` or `idempotency_key`, records that were certainly not written are sent again, and are
+        then stored behind the others. Raises `ProduceError`, with the result of each record, unless all are written.
         """
         results = await self._write(Write.of(topic, records, options))
         return results[0] if isinstance(records, (Mapping, Record)) else results

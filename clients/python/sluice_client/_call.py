@@ -1,6 +1,7 @@
 """One call of `produce`, and what is known about each of its records."""
 
 import asyncio
+import re
 import time
 from base64 import b64decode
 from collections.abc import Hashable, Iterable
@@ -22,6 +23,7 @@ class Write:
     ordering_keys: list[tuple[Hashable, ...]]
     query: Json
     exactly_once: bool
+    idempotency_key: str | None
     resend_unknown: bool
     retry_ms: float
 
@@ -30,10 +32,19 @@ class Write:
         query: Json = {"key_format": "string", **checked(options, ProduceOptions)}
         exactly_once = query.pop("exactly_once", False)
         resend_unknown = query.pop("resend_unknown", False)
+        key = query.pop("idempotency_key", None)
         retry_ms = max(query.pop("retry_ms", 120_000), 0)
         if exactly_once and resend_unknown:
             raise TypeError("resend_unknown allows duplicates, so it cannot be combined with exactly_once")
-        trace = trace_headers()
+        if key is not None:
+            if exactly_once or resend_unknown:
+                raise TypeError(
+                    "idempotency_key already decides about retries: leave out exactly_once and resend_unknown"
+                )
+            if not isinstance(key, str) or not re.fullmatch("[ -~]{1,255}", key):
+                raise ValueError(f"idempotency_key must be 1 to 255 printable ASCII characters, not {key!r}")
+        # A repeat in another span must have the same headers.
+        trace = {} if key else trace_headers()
         encoded = []
         ordering_keys = []
         for given in listed(records):
@@ -48,7 +59,7 @@ class Write:
                 record["headers"] = {**trace, **headers}
             encoded.append(record_to_json(record, origin))
             ordering_keys.append(ordering_keys_of(record))
-        return cls(topic, encoded, ordering_keys, query, exactly_once, resend_unknown, retry_ms)
+        return cls(topic, encoded, ordering_keys, query, exactly_once, key, resend_unknown or bool(key), retry_ms)
 
 
 class Call:

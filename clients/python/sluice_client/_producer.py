@@ -51,7 +51,11 @@ class Producer:
             raise ProduceError([SluiceError({"code": "overloaded", "detail": detail})] * len(write.records))
         call = Call(write, self._http.timeout)
         size = max(call.size, MIN_CALL_BYTES)
-        sender = self._sender_for(write)
+        # A write with a key shares its sender with no other.
+        name = object() if write.idempotency_key else (write.topic, write.exactly_once, frozenset(write.query.items()))
+        if name not in self._senders:
+            self._senders[name] = self._new_sender(write)
+        sender = self._senders[name]
         time_limit = call.ends_at - time.monotonic()
         timer = asyncio.get_running_loop().call_later(time_limit, call.give_up, "retry_ms has passed")
         self._unfinished_bytes += size
@@ -64,6 +68,8 @@ class Producer:
             self._unfinished_bytes -= size
             # This frame is in the traceback of the call's exception. The cycle would keep the records in memory.
             del call
+            if write.idempotency_key:
+                await self._senders.pop(name).close()
 
     async def flush(self, deadline: float) -> None:
         """Waits for the calls that have begun, and ends those that take too long."""
@@ -78,12 +84,11 @@ class Producer:
         self._is_closed = True
         await asyncio.gather(*(sender.close() for sender in self._senders.values()))
 
-    def _sender_for(self, write: Write) -> Sender:
-        key = write.topic, write.exactly_once, frozenset(write.query.items())
-        if key not in self._senders:
-            kind = TransactionSender if write.exactly_once else RecordSender
-            self._senders[key] = kind(self._http, write.topic, write.query)
-        return self._senders[key]
+    def _new_sender(self, write: Write) -> Sender:
+        if write.idempotency_key:
+            return KeyedSender(self._http, write.topic, write.query, write.idempotency_key)
+        kind = TransactionSender if write.exactly_once else RecordSender
+        return kind(self._http, write.topic, write.query)
 
 
 class Sender(abc.ABC):
@@ -197,6 +202,10 @@ class RecordSender(Sender):
     max_open_requests = 4
     _failed_requests = 0
 
+    @property
+    def _path(self) -> str:
+        return f"/api/topics/{quote(self._topic, safe='')}/produce"
+
     async def _send(self, calls: list[Call]) -> None:
         try:
             if len(self._open_requests) > 1:
@@ -251,12 +260,11 @@ class RecordSender(Sender):
 
     async def _request(self, calls: list[Call]) -> list[Written | SluiceError]:
         """Raises `SluiceError` if the records have no results of their own."""
-        path = f"/api/topics/{quote(self._topic, safe='')}/produce"
         body = body_with([call.write.records[index] for call in calls for index in call.pending])
         retry_after = 0.0
         try:
             # Otherwise a partition without a leader would hold up the results for all others.
-            response = await self._post(calls, path, body, {"x-wait-for-leader": "false"})
+            response = await self._post(calls, self._path, body, {"x-wait-for-leader": "false"})
         except SluiceError as error:
             if "offsets" not in error.problem:
                 raise
@@ -266,6 +274,19 @@ class RecordSender(Sender):
             SluiceError(entry["error"], retry_after) if "error" in entry else written(entry)
             for entry in response["offsets"]
         ]
+
+
+class KeyedSender(RecordSender):
+    """The sender of one call with an idempotency key. Each attempt has all its records."""
+
+    def __init__(self, http: Http, topic: str, query: Json, key: str) -> None:
+        super().__init__(http, topic, query)
+        # Without the quotes, HTTP would drop spaces at its ends.
+        self._headers = {"idempotency-key": to_json(key).decode()}
+
+    async def _request(self, calls: list[Call]) -> list[Written | SluiceError]:
+        response = await self._post(calls, self._path, body_with(calls[0].write.records), self._headers)
+        return [written(entry) for entry in response["offsets"]]
 
 
 class TransactionSender(Sender):

@@ -186,6 +186,8 @@ class WriteFormats(TypedDict, total=False):
 class ProduceOptions(WriteFormats, total=False):
     exactly_once: bool
     """Writes all records or none, in a transaction that is safe to retry. By default `False`."""
+    idempotency_key: str
+    """Writes all records or none, and only once for all calls with this key: 1 to 255 printable ASCII characters."""
     resend_unknown: bool
     """Also resends records that may have been written, so they can be stored twice. By default `False`."""
     retry_ms: float

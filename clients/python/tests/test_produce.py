@@ -282,3 +282,34 @@ async def test_a_frozen_node_gets_no_second_write(node, topic):
             await client.produce(topic, {"key": "b", "value": 1})
             first.cancel()
     assert node.values(topic) == [1]
+
+
+async def test_a_write_with_a_key_is_stored_once_however_often_it_is_sent(node, topic):
+    async def lose_first_response(request):
+        if len(network.requests) == 1:
+            await (await httpx2.AsyncHTTPTransport().handle_async_request(request)).aread()
+            raise httpx2.ReadError("reset")
+
+    key = ' order "1" \\ '
+    network = Network(produce=lose_first_response)
+    async with AsyncClient(node.url, transport=network) as client:
+        with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(trace_id=1, span_id=7, is_remote=False))):
+            first = await client.produce(topic, numbered(2), idempotency_key=key)
+        repeat, other = await asyncio.gather(
+            client.produce(topic, numbered(2), idempotency_key=key),
+            client.produce(topic, numbered(2), idempotency_key=key.strip()),
+        )
+        with pytest.raises(ProduceError, match="idempotency_key_reused"):
+            await client.produce(topic, numbered(3), idempotency_key=key)
+    assert repeat == first != other
+    assert node.values(topic) == [0, 1, 0, 1]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"idempotency_key": key} for key in ("", "ä", "a\n", "a" * 256, 7)]
+    + [{"idempotency_key": "a", "exactly_once": True}],
+)
+def test_a_key_that_cannot_work_is_refused(options):
+    with Client() as client, pytest.raises((TypeError, ValueError), match="idempotency_key"):
+        client.produce("orders", {"value": 1}, **options)

@@ -72,8 +72,8 @@ export class Client {
    * Writes one record or up to 10,000, and returns when all in-sync replicas have them.
    *
    * Concurrent calls with the same topic and options share requests, and keep the order of each key. Without
-   * `exactly_once`, records that were certainly not written are sent again, and are then stored behind the
-   * others of their request.
+   * `exactly_once` or `idempotency_key`, records that were certainly not written are sent again, and are then
+   * stored behind the others of their request.
    * @throws {TypeError} for a record that would not be stored as it is. Nothing is written then.
    * @throws {ProduceError} with the result of each record, unless all are written.
    */

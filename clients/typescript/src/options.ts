@@ -34,6 +34,7 @@ export const WRITE: Rules<types.WriteFormats> = {
 export const PRODUCE: Rules<types.ProduceOptions> = {
   ...WRITE,
   exactly_once: ANY,
+  idempotency_key: ANY,
   resend_unknown: ANY,
   retry_ms: ANY,
   signal: ANY,

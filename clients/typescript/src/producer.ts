@@ -3,6 +3,7 @@
 import { Call } from "./call.js";
 import { describe, SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
+import { KeyedSender } from "./keyed-sender.js";
 import { RecordSender } from "./record-sender.js";
 import { encodeAll, orderingKeys, withoutPlace } from "./records.js";
 import { clearTimeout, isWorkerd, setTimeout } from "./runtime.js";
@@ -30,6 +31,7 @@ export class Producer {
     if (options.exactly_once && options.resend_unknown) {
       throw new TypeError("resend_unknown allows duplicates, so it cannot be combined with exactly_once");
     }
+    checkKey(options);
     if (typeof retry_ms !== "number" || Number.isNaN(retry_ms)) throw new TypeError("retry_ms must be a number");
     if (signal !== undefined && typeof signal?.addEventListener !== "function") {
       throw new TypeError("signal must be an AbortSignal");
@@ -39,7 +41,8 @@ export class Producer {
       throw new TypeError("a record must not have a topic: that is the first argument of produce");
     }
     const context = activeContext();
-    let encoded = encodeAll(list, traceHeaders(context));
+    // A repeat in another span must have the same headers.
+    let encoded = encodeAll(list, options.idempotency_key ? undefined : traceHeaders(context));
     if (!encoded.length) return [];
     if (options.exactly_once) encoded = encoded.map((record) => withTopic(record, topic));
     // A call without retries has the time for the request before it, and for its own.
@@ -83,7 +86,8 @@ export class Producer {
     const close = () => {
       if (this.senders.get(key) === sender) this.senders.delete(key);
     };
-    this.senders.set(key, sender);
+    // A write with a key shares its sender with no other.
+    if (!options.idempotency_key) this.senders.set(key, sender);
     sender.add(call);
     void sender.run(close);
     // A sender would end with the request that has begun it. Only the calls of this turn certainly belong to that one.
@@ -92,12 +96,23 @@ export class Producer {
   }
 
   private newSender(key: string, topic: string, options: ProduceOptions): Sender {
-    const { exactly_once, resend_unknown = false, key_format = "string", ...formats } = options;
+    const { exactly_once, idempotency_key, resend_unknown = false, key_format = "string", ...formats } = options;
     const query = { ...formats, key_format };
+    if (idempotency_key) return new KeyedSender(this.http, topic, query, idempotency_key);
     if (!exactly_once) return new RecordSender(this.http, topic, query, resend_unknown);
     const writers = this.idleWriters.get(key) ?? [];
     this.idleWriters.set(key, writers);
     return new TransactionSender(this.http, query, writers);
+  }
+}
+
+function checkKey({ idempotency_key: key, exactly_once, resend_unknown }: ProduceOptions): void {
+  if (key === undefined) return;
+  if (exactly_once || resend_unknown) {
+    throw new TypeError("idempotency_key already decides about retries: leave out exactly_once and resend_unknown");
+  }
+  if (typeof key !== "string" || !/^[ -~]{1,255}$/.test(key)) {
+    throw new TypeError(`idempotency_key must be 1 to 255 printable ASCII characters, not ${JSON.stringify(key)}`);
   }
 }
 

@@ -12,15 +12,17 @@ const HEADERS = { "x-wait-for-leader": "false" };
 /** Writes without transactions, so that each record has its own result. */
 export class RecordSender extends Sender {
   protected readonly maxOpenRequests = 4;
+  protected readonly path: string;
   private failedRequests = 0;
 
   constructor(
     http: Http,
-    private readonly topic: string,
-    private readonly query: object,
+    topic: string,
+    protected readonly query: object,
     private readonly resendsUnknown: boolean,
   ) {
     super(http);
+    this.path = `/api/topics/${encodeURIComponent(topic)}/produce`;
   }
 
   protected async send(calls: Call[]): Promise<void> {
@@ -78,7 +80,7 @@ export class RecordSender extends Sender {
   }
 
   /** Throws if the response does not have a result for each record. */
-  private async request(calls: Call[]): Promise<Result[]> {
+  protected async request(calls: Call[]): Promise<Result[]> {
     const records = calls.flatMap((call) => call.pending.map((index) => call.records[index] as string));
     const resultsOf = (entries: Json[], retry_after_ms = 0) => {
       if (entries?.length !== records.length) {
@@ -86,9 +88,9 @@ export class RecordSender extends Sender {
       }
       return entries.map((entry) => (entry.error ? new SluiceError(entry.error, retry_after_ms) : written(entry)));
     };
-    const path = `/api/topics/${encodeURIComponent(this.topic)}/produce`;
     try {
-      const response = await this.post(calls, path, { body: bodyWith(records), query: this.query, headers: HEADERS });
+      const request = { body: bodyWith(records), query: this.query, headers: HEADERS };
+      const response = await this.post(calls, this.path, request);
       return resultsOf(response.offsets);
     } catch (error) {
       if (!(error instanceof SluiceError && Array.isArray(error.problem.offsets))) throw error;

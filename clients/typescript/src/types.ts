@@ -138,6 +138,8 @@ export interface WriteFormats {
 export interface ProduceOptions extends WriteFormats {
   /** Writes all records or none, in a transaction that is safe to retry. By default `false`. */
   exactly_once?: boolean;
+  /** Writes all records or none, and only once for all calls with this key: 1 to 255 printable ASCII characters. */
+  idempotency_key?: string;
   /** Also resends records that may have been written, so they can be stored twice. By default `false`. */
   resend_unknown?: boolean;
   /** How long the call can take, with all retries. By default 120,000. With 0, it makes one attempt. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { trace } from "@opentelemetry/api";
 import { NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
-import { newTopic, range, read, readValues, Spy, UNUSED_URL, until } from "./support.js";
+import { newTopic, range, read, readValues, SLUICE_URL, Spy, UNUSED_URL, until } from "./support.js";
 
 const busy = () => Response.json({ type: "urn:sluice:error:overloaded", code: "overloaded" }, { status: 503 });
 const codeOf = (call) => call.then(() => "written").catch((error) => error.code);
@@ -217,6 +217,34 @@ describe("produce", { concurrency: true }, () => {
       { key: undefined, value },
     ]);
     assert.deepEqual(await readValues(topic, 2), [null, { at: "1970-01-01T00:00:00.000Z" }]);
+  });
+
+  test("a write with a key is stored once, however often it is sent", async (t) => {
+    const topic = await newTopic();
+    const spy = new Spy(t);
+    spy.intercept = async ({ body, headers }) => {
+      if (spy.requests.length > 1) return;
+      const init = { method: "POST", headers, body: JSON.stringify(body) };
+      await fetch(`${SLUICE_URL}/api/topics/${topic}/produce?key_format=string`, init);
+      throw new Error("the response is lost");
+    };
+    const key = ' order "1" \\ ';
+    const records = (count) => range(count).map((value) => ({ value }));
+    const produce = (idempotency_key, count = 2) => spy.client.produce(topic, records(count), { idempotency_key });
+    const first = await trace.getTracer("test").startActiveSpan("first attempt", () => produce(key));
+    const [repeat, again, other] = await Promise.all([produce(key), produce(key), produce(key.trim())]);
+    assert.deepEqual([repeat, again], [first, first]);
+    assert.notDeepEqual(other, first);
+    await assert.rejects(produce(key, 3), { code: "idempotency_key_reused" });
+    assert.deepEqual(await readValues(topic, 4), [0, 1, 0, 1]);
+  });
+
+  test("a key that cannot work is refused", async (t) => {
+    const { client } = new Spy(t);
+    const keys = ["", "ä", "a\n", "a".repeat(256), 7].map((idempotency_key) => ({ idempotency_key }));
+    for (const options of [...keys, { idempotency_key: "a", exactly_once: true }]) {
+      await assert.rejects(client.produce("a", { value: 1 }, options), { name: "TypeError", message: /idempotency/ });
+    }
   });
 
   test("a login that cannot work is refused", (t) => {

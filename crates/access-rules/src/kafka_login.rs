@@ -18,8 +18,8 @@ use crate::{Mistake, Mistakes, Mode, RoleRights, Rules};
 pub(crate) const LOGIN_ISSUER: &str = "kafka";
 
 /// The claims that differ between two tokens of one client: times, and the ids of tokens and of sessions
-/// at the identity provider. `aio`, `rh` and `uti` are Entra ID's, and the last two are Cognito's.
-const CHANGING_CLAIMS: [&str; 15] = [
+/// at the identity provider.
+const CHANGING_CLAIMS: &[&str] = &[
     "exp",
     "iat",
     "nbf",
@@ -30,9 +30,18 @@ const CHANGING_CLAIMS: [&str; 15] = [
     "nonce",
     "at_hash",
     "c_hash",
+    // Entra ID.
     "aio",
     "rh",
     "uti",
+    "xms_ftd",
+    "xms_idrel",
+    "xms_rd",
+    "xms_act_fct",
+    "xms_sub_fct",
+    "xms_tnt_fct",
+    "xms_pftexp",
+    // Cognito.
     "origin_jti",
     "event_id",
 ];

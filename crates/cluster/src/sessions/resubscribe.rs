@@ -125,12 +125,18 @@ impl Ownership {
 }
 
 /// Returns whether a subscribe request with this specification is from the session's own client.
-/// The REST Proxy's API refuses to create an instance twice.
+/// The REST Proxy's API refuses to create an instance twice, unless the client can no longer reach it.
 fn is_same_client(session: &Session, spec: &SessionSpec) -> bool {
     let principal = |spec: &SessionSpec| spec.principal.as_ref().map(|it| it.name.clone());
-    spec.options.rest_instance.is_none()
+    (spec.options.rest_instance.is_none() || is_other_login(session, spec))
         && session.spec.group_id == spec.group_id
         && principal(&session.spec) == principal(spec)
+}
+
+/// Returns whether `spec` has a Kafka login other than the session's: a token with other claims.
+fn is_other_login(session: &Session, spec: &SessionSpec) -> bool {
+    let user = spec.kafka_user.as_ref();
+    user.is_some_and(|it| it.is_login()) && spec.kafka_user != session.spec.kafka_user
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -198,8 +204,7 @@ async fn describe(
     let added = spec.topics.iter().filter(|topic| !current.contains(topic));
     let added: Vec<TopicName> = added.cloned().collect();
     let identity = KafkaIdentity::shared(spec.kafka_user.clone());
-    let new_user = spec.kafka_user.as_ref();
-    if new_user.is_some_and(|it| it.is_login()) && spec.kafka_user != session.spec.kafka_user {
+    if is_other_login(session, &spec) {
         // Otherwise a login without ACLs could stop the session of another token.
         let admin = Admin {
             kafka: &core.host.kafka,
@@ -251,7 +256,11 @@ async fn reopen(
         .running_session(before)
         .ok_or(SessionError::NotOnThisNode)?;
     let step_deadline = deadline.min(Deadline::after(STEP_TIMEOUT));
-    let mut handover = running.hand_over(step_deadline).await?;
+    let mut handover = match running.hand_over(step_deadline).await {
+        // Kafka may never accept the former token again. The session continues at its commits.
+        Err(SessionError::Kafka(_)) if is_other_login(before, &subscription.spec) => None,
+        handover => handover?,
+    };
     // The session may have completed another change before it stopped.
     let still_applies = |now: &SessionView| {
         now.spec == before.spec

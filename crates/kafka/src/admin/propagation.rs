@@ -42,6 +42,10 @@ impl Admin<'_> {
     /// # Errors
     /// If a broker does not respond.
     pub async fn are_ready(&self, topic: &TopicName, numbers: Range<i32>) -> Result<bool, Error> {
+        // A user that may only create the topic learns of no partitions, and may not ask for them.
+        if numbers.is_empty() {
+            return Ok(true);
+        }
         let all = Partitions::all_of([(topic, &numbers.end)]);
         let is_wanted = |number: i32| numbers.contains(&number);
         let wanted: Partitions = all

@@ -387,6 +387,10 @@ impl Lane {
     }
 
     async fn catch_up(&mut self, marker: Marker) {
+        if marker == Marker(None) {
+            // Kafka may have forgotten the marker of this node's last transaction.
+            self.tidy().await;
+        }
         let log = &self.keys.0.log;
         match log.catch_up(self.id, &mut self.table, marker).await {
             Ok(()) => self.is_unconfirmed = false,

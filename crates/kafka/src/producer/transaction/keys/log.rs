@@ -27,6 +27,8 @@ use crate::{
 
 /// It must never change, because it decides where the entries of a lane are.
 const PARTITIONS: u8 = 16;
+/// The setting with which the age of an entry does not depend on the clocks of the nodes.
+const BROKER_TIME: (&str, &str) = ("message.timestamp.type", "LogAppendTime");
 /// How much longer than the window a key from the log is kept. It covers the time from an entry to
 /// its commit, and the difference between the clocks of two brokers.
 const AGE_MARGIN: Duration = Duration::from_mins(1);
@@ -315,6 +317,12 @@ impl KeyLog {
                 admin.set_topic_config(&topic(), (name, &needed)).await?;
             }
         }
+        // Somebody else may have created the topic.
+        let (name, needed) = BROKER_TIME;
+        let value = configs.get(name).and_then(|it| it.current.value.as_ref());
+        if value.is_some_and(|value| value != needed) {
+            admin.set_topic_config(&topic(), BROKER_TIME).await?;
+        }
         Ok(())
     }
 
@@ -344,7 +352,7 @@ impl KeyLog {
             settings.configs.insert(name.to_owned(), value.to_string());
         };
         set("cleanup.policy", &"delete");
-        set("message.timestamp.type", &"LogAppendTime");
+        set(BROKER_TIME.0, &BROKER_TIME.1);
         set("retention.ms", &self.retention_ms());
         set("retention.bytes", &-1);
         set("segment.ms", &RETENTION_MARGIN.as_millis());

@@ -13,7 +13,7 @@ use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer}
 use rdkafka::util::Timeout;
 use rdkafka::{ClientConfig, Statistics};
 use sluice_runtime::{BlockingPool, Deadline, Headroom};
-use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
+use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp, TopicName};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -260,8 +260,18 @@ impl KafkaProducer {
     }
 
     /// See [`TopicChanges::catch_up`]. Blocks.
-    pub(super) fn catch_up(&self, changes: &TopicChanges, deadline: Deadline) -> Result<(), Error> {
-        changes.catch_up(self.producer().client(), &self.known_until, deadline)
+    pub(super) fn catch_up(
+        &self,
+        changes: &TopicChanges,
+        topic: &TopicName,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        changes.catch_up(
+            self.producer().client(),
+            &self.known_until,
+            [topic],
+            deadline,
+        )
     }
 
     /// Waits until the producer's queue has no records. Returns how many records are left. Blocks.

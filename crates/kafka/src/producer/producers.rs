@@ -226,7 +226,8 @@ impl Producers {
         if (inner.topic_changes).is_outdated(&request.topic, &producer.known_until) {
             let changes = Arc::clone(&inner.topic_changes);
             let outdated = Arc::clone(&producer);
-            let catch_up = move || outdated.catch_up(&changes, deadline);
+            let topic = request.topic.clone();
+            let catch_up = move || outdated.catch_up(&changes, &topic, deadline);
             inner.kafka.blocking.run(catch_up).await??;
         }
         let began = Instant::now();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rdkafka::client::{Client, ClientContext};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use sluice_runtime::Deadline;
 use sluice_types::TopicName;
 use tokio::time::Instant;
@@ -19,16 +20,31 @@ use crate::client::ffi;
 /// How long a change is kept. By then, every producer has refreshed its metadata by itself.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
+/// How long one broker is waited for. It may be frozen, while the topic's leaders work.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// When each topic last changed.
 #[derive(Default)]
 pub(super) struct TopicChanges(RwLock<HashMap<TopicName, Instant>>);
 
-/// The time before which a producer knows all [`TopicChanges`].
-pub(super) struct KnownUntil(Mutex<Instant>);
+/// The times before which a producer knows the [`TopicChanges`].
+pub(super) struct KnownUntil {
+    created_at: Instant,
+    /// The topics that it has fetched since.
+    fetched_at: Mutex<HashMap<TopicName, Instant>>,
+}
 
 impl KnownUntil {
     pub(super) fn now() -> Self {
-        Self(Mutex::new(Instant::now()))
+        Self {
+            created_at: Instant::now(),
+            fetched_at: Mutex::default(),
+        }
+    }
+
+    fn of(&self, topic: &TopicName) -> Instant {
+        let fetched_at = self.fetched_at.lock().get(topic).copied();
+        fetched_at.unwrap_or(self.created_at)
     }
 }
 
@@ -42,34 +58,46 @@ impl TopicChanges {
     /// Returns whether a producer must [catch up](Self::catch_up) before it writes to this topic.
     pub(super) fn is_outdated(&self, topic: &TopicName, known_until: &KnownUntil) -> bool {
         let changed_at = self.0.read().get(topic).copied();
-        changed_at.is_some_and(|changed_at| changed_at >= *known_until.0.lock())
+        changed_at.is_some_and(|at| at.elapsed() < MAX_AGE && at >= known_until.of(topic))
     }
 
-    /// *Blocking.* Makes a producer fetch the metadata of the topics whose changes it does not know.
+    /// *Blocking.* Makes a producer fetch the metadata of those of these topics whose changes it does not
+    /// know. It asks for no others, because Kafka may deny them to its user.
     ///
     /// # Errors
     /// [`Error::KafkaTimeout`] if no broker has responded.
-    pub(super) fn catch_up(
+    pub(super) fn catch_up<'a>(
         &self,
         producer: &Client<impl ClientContext>,
         known_until: &KnownUntil,
+        topics: impl IntoIterator<Item = &'a TopicName>,
         deadline: Deadline,
     ) -> Result<(), Error> {
         let asked_at = Instant::now();
-        let since = *known_until.0.lock();
-        let changes = self.0.read();
-        let unknown = changes
-            .iter()
-            .filter(|(_, changed_at)| **changed_at >= since);
-        let topics = Vec::from_iter(unknown.map(|(topic, _)| topic.clone()));
-        drop(changes);
-        ffi::topics_metadata(
-            producer,
-            &BTreeSet::from_iter(&topics),
-            deadline.remaining(),
-        )
-        .map_err(|_| Error::KafkaTimeout)?;
-        *known_until.0.lock() = asked_at;
+        let is_outdated = |topic: &&TopicName| self.is_outdated(topic, known_until);
+        let outdated = BTreeSet::from_iter(topics.into_iter().filter(is_outdated));
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        loop {
+            let wait = ATTEMPT_TIMEOUT.min(deadline.remaining());
+            match ffi::topics_metadata(producer, &outdated, wait) {
+                Ok(_) => break,
+                Err(error) if is_timeout(&error) && !deadline.remaining().is_zero() => {}
+                Err(_) => return Err(Error::KafkaTimeout),
+            }
+        }
+        let mut fetched_at = known_until.fetched_at.lock();
+        fetched_at.retain(|_, at| at.elapsed() < MAX_AGE);
+        fetched_at.extend(outdated.into_iter().map(|topic| (topic.clone(), asked_at)));
         Ok(())
     }
+}
+
+/// librdkafka reports a wait without any connection as a failure of the transport.
+fn is_timeout(error: &KafkaError) -> bool {
+    matches!(
+        error.rdkafka_error_code(),
+        Some(Code::OperationTimedOut | Code::BrokerTransportFailure)
+    )
 }

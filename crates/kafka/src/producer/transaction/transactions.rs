@@ -1,6 +1,6 @@
 //! Runs the transactions of a node.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use rdkafka::producer::Producer;
 use serde::{Deserialize, Serialize};
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{Deadline, Permits, Reservation, work};
-use sluice_types::{KafkaIdentity, KafkaUserName, Limit, NodeId, PrincipalName};
+use sluice_types::{KafkaIdentity, KafkaUserName, Limit, NodeId, PrincipalName, TopicName};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -193,12 +193,14 @@ impl Transactions {
         })
     }
 
-    /// Runs `work` in the pool of the Kafka user, within the share of the principal.
+    /// Runs `work`, which writes to `topics`, in the pool of the Kafka user, within the share of the
+    /// principal.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         user: Option<&KafkaUserName>,
         principal: Option<&PrincipalName>,
         settings: ProducerSettings,
+        topics: Vec<TopicName>,
         deadline: Deadline,
         work: impl Fn(&mut TransactionalProducer) -> Result<T, Failure> + Send + Sync + 'static,
     ) -> Result<T, Error> {
@@ -206,7 +208,12 @@ impl Transactions {
         let _share = share.map_err(|_| Error::KafkaTimeout)?;
         let changes = Arc::clone(&self.shared().topic_changes);
         let attempt = move |producer: &mut TransactionalProducer| {
-            changes.catch_up(producer.client.client(), &producer.known_until, deadline)?;
+            changes.catch_up(
+                producer.client.client(),
+                &producer.known_until,
+                &topics,
+                deadline,
+            )?;
             work(producer)
         };
         self.pool(user)?.run(settings, deadline, attempt).await
@@ -398,7 +405,9 @@ impl PreparedTransaction {
         };
         let user = self.user.as_ref();
         let principal = self.principal.as_ref();
-        let running = (self.transactions).run(user, principal, settings, deadline, work);
+        let topics = BTreeSet::from_iter(self.records.all.iter().map(|record| &record.topic));
+        let topics = topics.into_iter().cloned().collect();
+        let running = (self.transactions).run(user, principal, settings, topics, deadline, work);
         let result = running.await;
         if let Err(Error::RecordRefused { topic, error, .. }) = &result
             && **error == RecordError::TopicNotFound

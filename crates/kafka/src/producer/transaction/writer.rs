@@ -191,7 +191,14 @@ impl Transactions {
             let result = producer.run_for_writer(&group, None, &[], deadline)?;
             Ok(LastWrite::parse(&result.commits, &group)?.sequence)
         };
-        let reading = self.run(identity.user.as_ref(), principal, settings, deadline, work);
+        let reading = self.run(
+            identity.user.as_ref(),
+            principal,
+            settings,
+            Vec::new(),
+            deadline,
+            work,
+        );
         match self.with_writers_topic(&account, deadline, reading).await {
             Err(Error::OutcomeUnknown(_)) => Err(Error::KafkaTimeout),
             result => result,

@@ -111,7 +111,9 @@ impl Committer {
             committer.attempt(producer, &writes, expected, deadline)
         };
         let user = sender.identity.user.as_ref();
-        let running = transactions.run(user, sender.principal.as_ref(), settings, deadline, work);
+        let principal = sender.principal.as_ref();
+        let topics = sender.request.topics.iter().map(|it| it.topic.clone());
+        let running = transactions.run(user, principal, settings, topics.collect(), deadline, work);
         let running = transactions.with_writers_topic(&sender.account, deadline, running);
         match running.await {
             Err(Error::OutcomeUnknown(_)) if expected.is_none() => Err(Error::KafkaTimeout),

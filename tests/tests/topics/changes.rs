@@ -266,7 +266,7 @@ async fn a_topic_is_emptied_and_its_offsets_go_on() {
     let refused = fixture.client("bob").call(Method::DELETE, &path, ()).await;
     refused.expect_problem(403, "kafka_access_denied");
 
-    let shell = Shell(&fixture.node, Some(fixture.access.key("team")));
+    let shell = Shell(&fixture.node, Some(fixture.access.key("platform")));
     let empty = format!("topics empty {topic}");
     shell.expect(&empty, 64, "add --yes").await;
     shell

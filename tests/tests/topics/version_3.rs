@@ -183,7 +183,7 @@ async fn brokers_are_changed_only_as_the_callers_own_kafka_user() {
         platform
             .expect_error(Method::PUT, &path, body.clone(), 40301, "own Kafka user")
             .await;
-        bob.expect_error(Method::PUT, &path, body.clone(), 40301, "uthorization")
+        bob.expect_error(Method::PUT, &path, body.clone(), 40301, "lacks the ACL")
             .await;
         root.expect_error(Method::PUT, &path, json!({"value": "soon"}), 40002, "soon")
             .await;
@@ -227,7 +227,7 @@ async fn acls_are_changed_only_as_the_callers_own_kafka_user() {
     let reading = acl("TOPIC", "a & b", "READ");
     let list = format!("/acls?principal={user}");
     let all = format!("{list}&resource_type=any&pattern_type=ANY&operation=ANY&permission=ANY");
-    for (client, reason) in [(&platform, "own Kafka user"), (&bob, "uthorization")] {
+    for (client, reason) in [(&platform, "own Kafka user"), (&bob, "lacks the ACL")] {
         client
             .expect_error(Method::POST, "/acls", reading.clone(), 40301, reason)
             .await;
@@ -235,7 +235,7 @@ async fn acls_are_changed_only_as_the_callers_own_kafka_user() {
             .expect_error(Method::DELETE, &all, Value::Null, 40301, reason)
             .await;
     }
-    bob.expect_error(Method::GET, &list, Value::Null, 40301, "uthorization")
+    bob.expect_error(Method::GET, &list, Value::Null, 40301, "lacks the ACL")
         .await;
     root.expect_error(
         Method::POST,
@@ -306,7 +306,7 @@ async fn for_a_kafka_login_without_a_role_kafka_decides_alone() {
         (Method::GET, "/broker-configs", Value::Null, 200),
     ] {
         stranger
-            .expect_error(method.clone(), path, body.clone(), 40301, "uthorization")
+            .expect_error(method.clone(), path, body.clone(), 40301, "lacks the ACL")
             .await;
         admin.call(method, path, body).await.expect(status);
     }

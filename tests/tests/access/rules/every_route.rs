@@ -52,11 +52,6 @@ pub(super) trait TriedNode {
     fn client(&self, principal: &str) -> ApiClient;
 
     async fn kafka(&self) -> &'static TestKafka;
-
-    /// Returns the status of `/readyz`.
-    fn readiness(&self) -> u16 {
-        200
-    }
 }
 
 impl TriedNode for NodeWithRules {
@@ -378,10 +373,6 @@ pub(super) async fn check_every_route(
                 client.call(method, &path, &body).await
             };
             let needs_credential = access != Access::Public;
-            let status = match path.as_str() {
-                "/readyz" => node.readiness(),
-                _ => status,
-            };
             assert_eq!(operation["security"].is_array(), needs_credential, "{path}");
             for unidentified in [anonymous, &wrong] {
                 if !needs_credential {

@@ -45,11 +45,6 @@ impl TwoNodes {
             (drained.status() == Some(204)).then_some(()).ok_or(drained)
         })
         .await;
-        eventually(DEADLINE, "the entry node knows that", async || {
-            let ready = cluster.client(ENTRY).call(Method::GET, "/readyz", ()).await;
-            ready.status() == Some(503)
-        })
-        .await;
         Self { cluster, access }
     }
 
@@ -71,10 +66,6 @@ impl TriedNode for TwoNodes {
             Some(_) => TestKafka::shared().await,
             None => kafka().await,
         }
-    }
-
-    fn readiness(&self) -> u16 {
-        503
     }
 }
 

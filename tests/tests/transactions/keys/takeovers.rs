@@ -18,7 +18,7 @@ async fn a_key_counts_only_if_the_old_owner_has_committed_it() {
     let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
     let owner = TestNode::builder().bootstrap(&proxy.bootstrap());
     let owner = owner.start().await;
-    let old = owner.client();
+    let mut old = owner.client();
     let new = topic.client();
     let mut responses = vec![write(&old, name, 0).await.expect(200)];
 
@@ -55,6 +55,7 @@ async fn a_key_counts_only_if_the_old_owner_has_committed_it() {
         assert_eq!(is_replayed(&response), is_committed);
         responses.push(response);
         owner.restart().await.unwrap();
+        old = owner.client();
     }
     for (number, first) in (0..).zip(&responses) {
         expect_replay(write(&old, name, number).await, first);

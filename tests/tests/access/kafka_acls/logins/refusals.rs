@@ -51,8 +51,9 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
     add_user(kafka, &user).await;
     let client = login(&node.client(), &user);
     let on_topic = |operation: &str| format!("{operation} on the topic {team}");
-    let on_group = |operation: &str| format!("{operation} on the group {team}");
-    let subscription = json!({"group_id": team, "topics": [team], "auto_offset_reset": "latest"});
+    let group = unique("group");
+    let on_group = |operation: &str| format!("{operation} on the group {group}");
+    let subscription = json!({"group_id": group, "topics": [team], "auto_offset_reset": "latest"});
 
     expect_missing(produce(&client, &team).await, &user, &on_topic("Describe"));
     expect_missing(
@@ -61,7 +62,7 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
         &on_group("Describe"),
     );
     allow(&user, &[Describe], Resource::Topic(&team)).await;
-    allow(&user, &[Read], Resource::Group(&team)).await;
+    allow(&user, &[Read], Resource::Group(&group)).await;
     kafka.fill(&team, 1, 10).await.unwrap();
     expect_missing(
         client.subscribe(&subscription).await,

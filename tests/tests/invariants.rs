@@ -15,7 +15,7 @@ fn every_promise_names_a_test() {
         let link = link.and_then(|(_, link)| link.split_once("`]("));
         let (test, file) = link.unwrap_or_else(|| panic!("no test is linked: {promise}"));
         let source = std::fs::read_to_string(folder.join(file)).unwrap_or_default();
-        let found = source.split_once(&format!("fn {test}()"));
+        let found = source.split_once(&format!("fn {test}("));
         let head = found.and_then(|(before, _)| before.rsplit("\n\n").next());
         let is_test = head.is_some_and(|it| it.contains("#[test]") || it.contains("::test"));
         assert!(is_test, "{file} has no test {test}");

@@ -329,6 +329,7 @@ async fn an_older_queue_writes_no_dead_letter_to_a_topic_that_now_requires_its_s
     let strict = format!("{config}required_for_values = ['strict*']");
     std::fs::write(node.folder().join("sluice.toml"), strict).unwrap();
     node.restart().await.unwrap();
+    let queue = TestQueue::named(&node.client(), queue.name(), &[jobs.name()]);
     jobs.write(0, 1).await;
     let received = queue.receive_count(1, json!({})).await;
     queue.finish("reject", &received, json!({})).await;

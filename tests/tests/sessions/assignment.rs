@@ -81,18 +81,27 @@ impl AssignmentSession {
 
 #[tokio::test]
 async fn a_manual_assignment_starts_at_committed_offsets_and_else_by_the_reset_policy() {
-    for (reset, uncommitted) in [("earliest", 0), ("latest", 10)] {
-        let session = AssignmentSession::start_with_commits(reset, &[(1, 7)]).await;
+    // `latest` applies only if the group has no commit in the topic.
+    for (reset, commits, start_of_1, start_of_3) in [
+        ("earliest", &[(1, 7)][..], 7, 0),
+        ("latest", &[(1, 7)], 7, 0),
+        ("latest", &[], 10, 10),
+    ] {
+        let session = AssignmentSession::start_with_commits(reset, commits).await;
         let response = session.assign(&[1, 3]).await;
         assert_eq!(response["assignment"], json!({&session.topic: [1, 3]}));
         let offsets = session.positions().await;
-        assert_eq!(offsets, json!({"1": 7, "3": uncommitted}), "{reset}");
+        assert_eq!(
+            offsets,
+            json!({"1": start_of_1, "3": start_of_3}),
+            "{reset}"
+        );
 
         // The session must also read from these positions.
         let newest = [1, 3].map(|partition| TestRecord::value("newest").partition(partition));
         session.kafka.produce(&session.topic, newest).await.unwrap();
         let mut reader = CursorReader::attach(&session.client, &session.id);
-        let expected = 4 + (11 - uncommitted);
+        let expected = (11 - start_of_1) + (11 - start_of_3);
         eventually(
             DEADLINE,
             "all records after the starts are read",
@@ -103,8 +112,8 @@ async fn a_manual_assignment_starts_at_committed_offsets_and_else_by_the_reset_p
         )
         .await;
         let first = |partition| reader.records().iter().find(|s| s.partition == partition);
-        assert_eq!(first(1).unwrap().offset, 7);
-        assert_eq!(first(3).unwrap().offset, uncommitted, "{reset}");
+        assert_eq!(first(1).unwrap().offset, start_of_1);
+        assert_eq!(first(3).unwrap().offset, start_of_3, "{reset}");
         session.delete().await;
     }
 }

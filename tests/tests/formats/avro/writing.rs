@@ -71,7 +71,8 @@ async fn keys_and_values_have_schemas_of_their_own() {
     let value_id = topic.registry.register(&values, &note_schema()).await;
     let query =
         format!("?key.format=avro&key.schema={keys}&value.format=avro&value.schema={values}");
-    let both = json!([{"key": 3, "value": {"text": "a"}}, {"key": 3}, {"value": {"text": "b"}}]);
+    let both = json!([{"key": 3, "value": {"text": "a"}}, {"key": 3, "value": null},
+                      {"value": {"text": "b"}}]);
     topic.write_records(&query, &both).await.expect(200);
     let query = format!("?key.format=avro&key.schema={keys}");
     topic
@@ -318,8 +319,8 @@ async fn an_unusable_schema_is_reported_for_the_records_that_need_it() {
         assert_eq!(error_codes(&refused), [missing; 2]);
     }
     assert!(topic.read_all().await.is_empty());
-    // A record without a value is a tombstone and needs no schema.
-    let records = json!([{"value": {"text": "a"}}, {"key": "k"}]);
+    // A tombstone needs no schema.
+    let records = json!([{"value": {"text": "a"}}, {"key": "k", "value": null}]);
     let written = topic.write_avro("", &records).await.expect(200);
     assert_eq!(error_codes(&written), [missing, None]);
     assert_eq!(topic.read_all().await.len(), 1);

@@ -270,6 +270,12 @@ def filter_failure(context, failure, case, response):
     return reason is None
 
 
+def has_another_unit(error):
+    """Returns whether a time was refused because it seems to be in seconds, or in less than milliseconds."""
+    found = re.search(r"not seconds or microseconds.*, not (\d[\d.e+]*)", error["message"])
+    return bool(found) and (1e8 <= float(found[1]) < 1e11 or float(found[1]) >= 1e14)
+
+
 def excuse(failure, case, response):
     """Returns why a failure is expected, or `None`."""
     if isinstance(failure, ServerError) and response.status_code in (503, 504):
@@ -299,6 +305,14 @@ def excuse(failure, case, response):
             errors = [error for error in errors if error["message"] != "can be true only if the value is null"]
             if not errors:
                 return f"{code}: a tombstone excludes a value"
+        if errors:
+            errors = [error for error in errors if not has_another_unit(error)]
+            if not errors:
+                return f"{code}: {REFUSED_FIELDS['timestamp']}"
+        if errors:
+            errors = [error for error in errors if error["message"] != "is required: for a tombstone, send null"]
+            if not errors:
+                return f"{code}: a record with a key needs a value or a tombstone"
         if errors and all("id_header names it" in error["message"] for error in errors):
             return f"{code}: id_header needs the header that it names"
         fields = {

@@ -14,7 +14,7 @@ async fn records_for_several_topics_are_written_with_their_offsets() {
     let body = json!({"records": [
         {"topic": a.name(), "partition": 1, "key": "k", "value": "AQI=", "timestamp": 5, "headers": {"h": "v"}},
         {"topic": b.name(), "value": "Yg=="},
-        {"topic": a.name(), "partition": 1, "key": "k"},
+        {"topic": a.name(), "partition": 1, "key": "k", "value": null},
     ]});
     let path = "/api/transactions?key_format=string&value_format=binary&compression=zstd";
     let response = a.client().call(Method::POST, path, body).await.expect(200);

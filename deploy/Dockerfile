@@ -30,7 +30,7 @@ FROM scratch AS program
 COPY --from=build /root-of-image/usr/local/bin/sluice /notices/ /
 
 FROM scratch
-ARG VERSION=0.6.0
+ARG VERSION=0.7.0
 ARG REVISION=unknown
 ARG SOURCE=unknown
 LABEL org.opencontainers.image.title="Sluice" \

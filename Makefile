@@ -12,6 +12,8 @@ TSC = $(TOOLS)/typescript/node_modules/.bin/tsc
 SHFMT = $(TOOLS)/shfmt --indent 2
 LINTERS = $(TOOLS)/python $(TOOLS)/biome $(TOOLS)/shfmt
 SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
+# Clippy and rustdoc link nothing, but each would build librdkafka once more.
+WITHOUT_LIBRDKAFKA = --config 'target.$(shell rustc --print host-tuple).sluice_rdkafka.skipped="yes"'
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
@@ -29,7 +31,7 @@ help-all: ### also list the single checks, and what each needs
 verify: fmt lint links logs golden deny features clippy doc ### check format, lints, links and dependencies
 
 fix: $(LINTERS) ### format the code, and apply the linters' fixes
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy $(WITHOUT_LIBRDKAFKA) --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(RUFF) check --no-cache --fix-only
 	$(RUFF) format --no-cache
@@ -263,10 +265,10 @@ lint: $(LINTERS) $(TOOLS)/typescript ## lint all code but Rust: console, clients
 	go vet -C tests/checks/stream-clients ./...
 
 clippy:
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+	$(CARGO) clippy $(WITHOUT_LIBRDKAFKA) --workspace --all-targets --locked -- -D warnings
 
 doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --locked
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(WITHOUT_LIBRDKAFKA) --workspace --no-deps --locked
 
 deny: $(TOOLS)/python ## check licences, dependency rules and sources (Python 3)
 	$(TOOLS)/python/bin/cargo-deny --locked check bans licenses sources

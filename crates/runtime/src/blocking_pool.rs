@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 /// Why a function did not run to its end on the pool.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,12 +88,28 @@ impl BlockingPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, BlockingError>> + Send + 'static {
+        let (sender, result) = oneshot::channel();
+        let running = self.run_boxed(Box::new(move || drop(sender.send(work()))));
+        async move {
+            running.await?;
+            result.await.map_err(|_| BlockingError::ShuttingDown)
+        }
+    }
+
+    /// It is not generic, because tokio's code for a task would be compiled again for each closure.
+    fn run_boxed(
+        &self,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> impl Future<Output = Result<(), BlockingError>> + Send + use<> {
         let joined = self
             .runtime
             .0
             .as_ref()
             .map(|runtime| match self.share.clone() {
-                None => runtime.spawn_blocking(move || Ok(work())),
+                None => runtime.spawn_blocking(move || {
+                    work();
+                    Ok(())
+                }),
                 Some(share) => runtime.spawn(async move {
                     let _permit = share.acquire().await;
                     tokio::task::spawn_blocking(work).await

@@ -347,7 +347,7 @@ impl ProtocolVersion {
     pub const FIRST: Self = Self(1);
 
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self(3);
+    pub const LATEST: Self = Self(4);
 
     /// Creates the version of the protocol between nodes from its number. 0 is treated as 1.
     pub fn from_number(number: u32) -> Self {

@@ -13,8 +13,8 @@ use crate::consensus::RegistryClient;
 use crate::replica::Replica;
 use crate::{
     ClusterId, Command, CommandOutcome, Consensus, Error, FormerSource, FormerSubscription,
-    LostRights, Node, NodeRegistration, QueueEntry, QueueStatus, RegistryWatch, RememberedGroup,
-    SessionView, SessionWatch, placement,
+    LostRights, Node, NodeRegistration, ProtocolVersion, QueueEntry, QueueStatus, RegistryWatch,
+    RememberedGroup, SessionView, SessionWatch, placement,
 };
 
 /// A handle that reads and changes the session registry. Clones use the same registry.
@@ -239,6 +239,11 @@ impl RegistryHandle {
     /// Returns all nodes, sorted by name, from this node's replica.
     pub fn nodes(&self) -> Vec<Node> {
         self.inner.replica.read().nodes().cloned().collect()
+    }
+
+    /// Returns whether this node's replica has a node that does not support this version.
+    pub fn has_node_before(&self, version: ProtocolVersion) -> bool {
+        self.inner.replica.read().has_node_before(version)
     }
 
     /// Returns the owner of a queue, from this node's replica; `None` if there is no such queue, or no

@@ -252,6 +252,18 @@ impl ClusterMember {
         self.has_joined.subscribe()
     }
 
+    /// Returns a function that says whether a node of the cluster does not support this protocol version.
+    /// It says no until this node has joined, because its copy of the registry can be of any age.
+    pub fn check_for_node_before(&self, version: u32) -> impl Fn() -> bool + Send + Sync + use<> {
+        let version = ProtocolVersion::from_number(version);
+        let has_joined = self.has_joined();
+        let registry = self.registry();
+        move || {
+            let is_up_to_date = *has_joined.borrow();
+            is_up_to_date && registry.has_node_before(version)
+        }
+    }
+
     /// Returns whether this node is excluded, because it does not reach Kafka while others do.
     pub fn is_excluded(&self) -> bool {
         *self.is_excluded.borrow()

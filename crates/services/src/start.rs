@@ -79,6 +79,7 @@ impl Services {
         .map_err(StartError::Sessions)?;
         if let Some(logins) = &parts.access.logins {
             logins.connect(&kafka);
+            logins.ignore_claims_while(parts.member.check_for_node_before(4));
         }
         let kafka_credentials = KafkaCredentialsWatch::register(
             kafka.clone(),

@@ -466,6 +466,13 @@ impl Registry {
         self.nodes.active_version()
     }
 
+    /// Returns whether a node is registered that does not support this version, even a dead one. Unlike
+    /// a lower [active version](Self::active_version), that never applies to a cluster of new nodes.
+    pub fn has_node_before(&self, version: ProtocolVersion) -> bool {
+        let common = self.nodes.common_version();
+        common.is_some_and(|common| common < version)
+    }
+
     /// Returns the version to which [`Command::RaiseVersion`] can raise the active one: the highest
     /// that every node supports. `None` if that is not later than the active version.
     pub fn next_version(&self) -> Option<ProtocolVersion> {

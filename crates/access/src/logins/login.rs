@@ -24,6 +24,7 @@ impl Login {
         user: Option<&str>,
         secret: &str,
         claim: &str,
+        ignores_claims: bool,
     ) -> Result<Self, InvalidCredential> {
         let (username, claims, credentials) = match user {
             Some(user) => (
@@ -33,6 +34,11 @@ impl Login {
             ),
             None => {
                 let KafkaToken { user, end, claims } = parse_token(secret, claim)?;
+                let claims = if ignores_claims {
+                    TokenClaims::new()
+                } else {
+                    claims
+                };
                 let token = secret.to_owned();
                 (user, claims, KafkaCredentials::Token { token, end })
             }

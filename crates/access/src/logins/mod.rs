@@ -16,7 +16,8 @@
 //!
 //! The principal is `kafka/NAME`. Its passwords share Kafka clients, and so do its tokens whose claims
 //! agree. Credentials are only in memory, for 65 minutes after the last request. The owner of a session
-//! trusts the entry node's check.
+//! trusts the entry node's check. During an upgrade to protocol version 4,
+//! [claims are ignored](KafkaLogins::ignore_claims_while).
 //!
 //! # What does not run as the user
 //! | feature | runs as | what protects it |
@@ -88,6 +89,7 @@ pub struct KafkaLogins {
     attempts: Attempts,
     users: LoginUsers,
     ask_kafka: OnceLock<AskKafka>,
+    ignores_claims: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -134,6 +136,7 @@ impl KafkaLogins {
             attempts: Attempts::default(),
             users: LoginUsers::new(keys),
             ask_kafka: OnceLock::new(),
+            ignores_claims: OnceLock::new(),
             clock,
         }))
     }
@@ -148,6 +151,12 @@ impl KafkaLogins {
         self.ask_kafka.get_or_init(|| Box::new(ask));
     }
 
+    /// Lets all tokens with the same name be one Kafka user while `condition` holds. A node before
+    /// protocol version 4 knows no other rule, and all nodes must find the same user for a request.
+    pub fn ignore_claims_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        self.ignores_claims.get_or_init(|| Box::new(condition));
+    }
+
     /// Returns the login of a request, if Kafka accepts it. `deadline` is computed only if Kafka is asked.
     pub(crate) async fn authenticate(
         self: &Arc<Self>,
@@ -156,13 +165,14 @@ impl KafkaLogins {
         deadline: impl FnOnce() -> Deadline,
     ) -> Result<Login, NotIdentified> {
         let user = source.basic_user.as_deref();
-        let digest = self.digest(user, secret);
+        let ignores_claims = user.is_none() && self.ignores_claims.get().is_some_and(|it| it());
+        let digest = self.digest(user, secret, ignores_claims);
         if source.is_encrypted
             && let Some(decided) = self.decided(digest)
         {
             return decided;
         }
-        let login = Login::parse(digest, user, secret, &self.token_claim)?;
+        let login = Login::parse(digest, user, secret, &self.token_claim, ignores_claims)?;
         if !source.is_encrypted {
             return Err(NotIdentified::PlainConnection);
         }
@@ -184,10 +194,11 @@ impl KafkaLogins {
         self.check(login, None, deadline).await.map(drop)
     }
 
-    fn digest(&self, user: Option<&str>, secret: &str) -> LoginDigest {
+    /// A token has another digest while its claims are ignored, so no login is used under the other rule.
+    fn digest(&self, user: Option<&str>, secret: &str, ignores_claims: bool) -> LoginDigest {
         let mut context = hmac::Context::with_key(&self.digest_key);
         // The user of HTTP Basic has no colon, so no two logins have the same text.
-        context.update(&[u8::from(user.is_some())]);
+        context.update(&[u8::from(user.is_some()), u8::from(ignores_claims)]);
         for part in [user.unwrap_or_default(), ":", secret] {
             context.update(part.as_bytes());
         }

@@ -294,3 +294,23 @@ async fn only_a_node_with_the_secret_can_use_a_sealed_login_and_only_for_its_use
     assert!(owner.logins.receive(&alice, &sealed));
     assert_eq!(owner.secret_in_use().as_deref(), Some("right"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_accepted_token_is_the_user_of_its_name_only_while_claims_are_ignored() {
+    let node = fixture(SECRET);
+    let old_nodes = Arc::new(AtomicUsize::new(1));
+    let count = Arc::clone(&old_nodes);
+    let has_old_nodes = move || count.load(Ordering::Relaxed) > 0;
+    node.logins.ignore_claims_while(has_old_nodes);
+    let token = token(3_600);
+    let of_name = KafkaUserName::of_login("alice");
+
+    let before = node.send(None, &token).await.unwrap();
+    assert_eq!(before.kafka.user, of_name);
+    assert!(before.principal.claims.is_empty());
+
+    old_nodes.store(0, Ordering::Relaxed);
+    let after = node.send(None, &token).await.unwrap();
+    assert_ne!(after.kafka.user, of_name);
+    assert_eq!(node.secret_of(&after.kafka.user), Some(token));
+}

@@ -35,7 +35,7 @@ impl Recipient for ToSession {
         let deadline = call.times.owner_deadline;
         let finding = node
             .ownership
-            .find_session(&self.0, deadline, &mut call.routed);
+            .find_or_adopt_session(&self.0, deadline, &mut call.routed);
         Ok(finding.await?)
     }
 }

@@ -14,6 +14,7 @@
 //! The registry always comes first: a session is in the registry before it is opened, and is
 //! removed from it only after its member has left the group.
 
+mod adoption;
 mod capacity;
 mod core;
 mod deletion;

@@ -499,7 +499,7 @@ fn bytes_of_another_version_or_kind_are_refused_by_name() {
     let later = decode::<EncodedLogId>(&bytes).unwrap_err();
     assert_eq!(
         later.to_string(),
-        "LogId: written in version 9, this build supports version 3"
+        "LogId: written in version 9, this build supports version 4"
     );
     assert_eq!(
         decode::<EncodedVote>(&[1]).unwrap_err(),

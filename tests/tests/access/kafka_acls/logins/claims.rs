@@ -1,22 +1,32 @@
 //! Tests tokens for a broker that names its users by another claim than `sub`.
 
+use std::fs;
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::{AclOperation, Resource};
-use sluice_tests::{ApiClient, TestCluster, TestTokenIssuer, unique};
+use sluice_tests::run_dir::RunDir;
+use sluice_tests::{ApiClient, TestCluster, TestKafka, TestTokenIssuer, eventually, unique};
 
 use super::super::{expect_denied, kafka_with_scram};
-use super::{SETTINGS, add_team, add_user, node_builder, produce, whoami};
+use super::{SETTINGS, add_team, add_user, cluster_builder, node_builder, produce, whoami};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+async fn start_kafka(issuer: &TestTokenIssuer) -> TestKafka {
+    kafka_with_scram()
+        .tokens_of(issuer)
+        .property("sasl.enabled.mechanisms", "SCRAM-SHA-512,OAUTHBEARER")
+        .property("sasl.oauthbearer.sub.claim.name", "azp")
+        .start()
+        .await
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims() {
     let issuer = TestTokenIssuer::start().await.unwrap();
-    let kafka = kafka_with_scram()
-        .tokens_of(&issuer)
-        .property("sasl.enabled.mechanisms", "SCRAM-SHA-512,OAUTHBEARER")
-        .property("sasl.oauthbearer.sub.claim.name", "azp")
-        .start()
-        .await;
+    let kafka = start_kafka(&issuer).await;
     add_user(&kafka, "admin").await;
     let team = add_team(&kafka).await;
     let builder = TestCluster::builder(&kafka.sasl_bootstrap()).nodes(2);
@@ -87,4 +97,70 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
     let token = issuer.token(json!({"sub": "ann", "azp": team}));
     let me = whoami(&node.client().with_key(&token)).await.expect(200);
     assert_eq!(me["principal"], format!("kafka/{team}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_session_of_a_token_continues_through_the_upgrade_to_protocol_version_4() {
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let kafka = start_kafka(&issuer).await;
+    let team = add_team(&kafka).await;
+    // Each node reads this file when it starts.
+    let run = RunDir::create("upgrade").unwrap();
+    let environment = run.path().join("environment");
+    fs::write(
+        &environment,
+        "export SLUICE_CLUSTER__MAX_PROTOCOL_VERSION=3",
+    )
+    .unwrap();
+    let builder = cluster_builder(&kafka).await.long_leases();
+    let builder = builder.setup(&format!(". '{}'", environment.display()));
+    let cluster = builder.start().await;
+    let billing = issuer.token(json!({"sub": "ann", "azp": team}));
+    let client = |node: usize| cluster.client(node).with_key(&billing);
+    let subscription = json!({"consumer_id": "worker", "group_id": team, "topics": [team],
+        "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
+    client(0).subscribe(&subscription).await.expect(200);
+    let read_through_each_node = async |round: usize| {
+        for node in 0..3 {
+            produce(&client(node), &team).await.expect(200);
+            let wait = json!({"timeout_ms": 30_000});
+            let polled = client(node).consume("worker", wait).await.expect(200);
+            assert_eq!(polled.records()[0]["offset"], 3 * round + node);
+        }
+    };
+    let upgrade = async |node: usize| {
+        cluster.terminate(node);
+        assert_eq!(cluster.wait_for_exit(node, DEADLINE).await, Some(0));
+        cluster.restart(node).await;
+        let admin = cluster.node(node).admin();
+        eventually(DEADLINE, "all nodes vote", async || {
+            let shown = admin.call(Method::GET, "/api/cluster", ()).await.response();
+            let nodes = shown["nodes"].as_array().into_iter().flatten();
+            let voters = nodes.filter(|it| it["role"] == "voter" || it["role"] == "leader");
+            voters.count() == 3
+        })
+        .await;
+    };
+    read_through_each_node(0).await;
+
+    fs::write(&environment, "").unwrap();
+    for node in 0..2 {
+        upgrade(node).await;
+        read_through_each_node(node + 1).await;
+    }
+    upgrade(2).await;
+
+    let kiosk = issuer.token(json!({"sub": "ann", "azp": unique("kiosk")}));
+    for node in 0..3 {
+        let other = cluster.client(node).with_key(&kiosk);
+        // Unlike a poll, a description does not give the session the user of its token.
+        eventually(DEADLINE, "the node tells the tokens apart", async || {
+            client(node).describe("worker").await.status() == Some(404)
+        })
+        .await;
+        expect_denied(produce(&other, &team).await);
+        let polled = other.consume("worker", json!({})).await;
+        polled.expect_problem(404, "consumer_not_found");
+    }
+    read_through_each_node(3).await;
 }

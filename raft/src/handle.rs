@@ -200,6 +200,11 @@ impl RegistryHandle {
         self.inner.replica.read().queue(name)
     }
 
+    /// Returns whether this node's replica remembers that a queue was deleted.
+    pub fn is_queue_deleted(&self, name: &QueueName) -> bool {
+        self.inner.replica.read().is_queue_deleted(name)
+    }
+
     /// Returns the queue that uses this Kafka group, if this node's replica has one.
     pub fn queue_of_group(&self, group: &GroupId) -> Option<QueueName> {
         QueueName::for_group(group)

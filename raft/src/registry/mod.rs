@@ -22,6 +22,7 @@
 //!                       +----+
 //! ```
 
+mod bounded_map;
 mod former_sources;
 mod former_subscriptions;
 mod node;
@@ -45,6 +46,7 @@ use sluice_types::{
 };
 
 use crate::{Command, NodeRegistration, NodeState, ProtocolVersion};
+use bounded_map::BoundedMap;
 pub use former_sources::FormerSource;
 use former_sources::FormerSources;
 pub use former_subscriptions::FormerSubscription;
@@ -138,6 +140,8 @@ pub struct Registry {
     remembered_groups: RememberedGroups,
     #[serde(default, with = "Since::<3>")]
     former_sources: FormerSources,
+    #[serde(default, with = "Since::<4>")]
+    deleted_queues: BoundedMap<QueueName, ()>,
 }
 
 impl Registry {
@@ -275,7 +279,7 @@ impl Registry {
         }
     }
 
-    /// Changes or deletes a queue, and remembers the topics that it no longer reads.
+    /// Changes or deletes a queue, and remembers its deletion and the topics that it no longer reads.
     fn change_queue(
         &mut self,
         name: &QueueName,
@@ -294,6 +298,16 @@ impl Registry {
             };
             let creator = before.creator.as_ref();
             self.former_sources.note_change(creator, old, new);
+        }
+        if let QueueOutcome::Changed(after) = &outcome
+            && self.active_version().get() >= 4
+        {
+            if matches!(after.status, QueueStatus::Deleting(_)) {
+                let creator = after.creator.clone();
+                self.deleted_queues.insert(name.clone(), (), creator);
+            } else {
+                self.deleted_queues.remove(name);
+            }
         }
         outcome.into()
     }
@@ -405,6 +419,12 @@ impl Registry {
     /// Returns the entry for a queue name, even if no such queue exists.
     pub fn queue(&self, name: &QueueName) -> QueueEntry {
         self.queues.get(name)
+    }
+
+    /// Returns whether a queue was deleted and has not been created again, unless its name had to make
+    /// room for others.
+    pub fn is_queue_deleted(&self, name: &QueueName) -> bool {
+        self.deleted_queues.get(name).is_some()
     }
 
     /// Returns all queues, sorted by name, including those being deleted.

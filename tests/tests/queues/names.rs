@@ -52,6 +52,23 @@ async fn only_a_put_brings_a_deleted_queue_back_even_after_the_registry_is_lost(
 }
 
 #[tokio::test]
+async fn a_queue_stays_deleted_after_kafka_has_forgotten_its_group() {
+    let (topic, queue) = new_queue(1).await;
+    topic.write(0, 2).await;
+    queue.ack(&queue.receive_count(1, json!({})).await).await;
+    wait_for_commit(&topic, &queue, 1).await;
+    delete(&topic, &queue).await;
+
+    // Kafka does the same when the offsets expire.
+    topic.kafka().delete_group(queue.name()).await.unwrap();
+
+    let refused = queue.post("receive", queue.receive_body(&json!({}))).await;
+    let refused = refused.expect_problem(404, "queue_not_found");
+    assert!(refused.text.contains("was deleted"), "{}", refused.text);
+    queue.configure(json!({})).await.expect(200);
+}
+
+#[tokio::test]
 async fn a_queue_cannot_take_the_name_of_a_streams_application_a_share_group_or_a_connect_cluster()
 {
     let topic = TestTopic::create(1).await;

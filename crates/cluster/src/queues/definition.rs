@@ -266,6 +266,7 @@ impl ClusterQueues {
             spec,
             cluster: &cluster,
             is_new: entry.status == QueueStatus::Missing,
+            was_deleted: registry.is_queue_deleted(name),
             mode,
         };
         // A recovery can take a log from another cluster, which must not outlast its request.

@@ -134,6 +134,7 @@ impl ClusterQueues {
             spec: &queue.spec,
             cluster: &cluster,
             is_new: true,
+            was_deleted: self.0.registry.is_queue_deleted(&queue.name),
             mode,
         };
         let deadlines = StepDeadlines {

@@ -1,8 +1,8 @@
 //! A queue shows its progress in the Kafka group with its name. It must not take a name that others use,
 //! because its commits would move their offsets.
 //!
-//! The group is also all that remains of a deleted queue. Its mark keeps a leftover worker from
-//! creating the queue again, until Kafka expires it.
+//! A deleted queue leaves a mark in the group. Until Kafka expires it, it keeps a leftover worker from
+//! creating the queue again, even if the registry does not remember the deletion.
 
 use sluice_kafka::Error as KafkaError;
 use sluice_types::{Offset, PartitionMap, Partitions, QueueGroup, QueueSpec};

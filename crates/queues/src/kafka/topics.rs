@@ -42,6 +42,8 @@ pub struct QueueChange<'a> {
     pub cluster: &'a ClusterIdentity,
     /// Whether the registry has no queue with this name.
     pub is_new: bool,
+    /// Whether the registry remembers that a queue with this name was deleted.
+    pub was_deleted: bool,
     pub mode: PutMode,
 }
 
@@ -86,6 +88,10 @@ impl KafkaStorage {
             if change.is_new {
                 self.check_group(change, Partitions::all_of(&counts))
                     .await?;
+                // Only now, because the group can show a more exact reason, such as a handover.
+                if change.was_deleted && change.mode == PutMode::ForWorker {
+                    return Err(Error::Deleted(self.queue.clone()));
+                }
             } else if !change.is_recovery() {
                 return Err(RecoveryCause::MissingLog.into());
             }

@@ -343,27 +343,49 @@ fn a_remembered_group_needs_version_2_and_is_written_as_it_was_recorded() {
     }
 }
 
+/// Returns a registry with one node, in which this protocol version is active.
+fn registry_in_version(version: u32) -> Registry {
+    let to = ProtocolVersion::from_number(version);
+    let mut registry = Registry::default();
+    registry.apply(Command::RegisterNode(NodeRegistration {
+        protocol_version: to,
+        ..registration(node("a"), None)
+    }));
+    registry.apply(Command::RaiseVersion { to });
+    registry
+}
+
+fn with_deleted_queue(version: u32) -> EncodedSnapshot {
+    let mut registry = registry_in_version(version);
+    let revision = |registry: &Registry| registry.queue(&queue_name("q")).revision;
+    registry.apply(put_queue("q", revision(&registry), 5));
+    registry.apply(delete_queue("q", revision(&registry)));
+    EncodedSnapshot {
+        registry,
+        ..snapshot()
+    }
+}
+
 #[test]
 fn former_sources_are_remembered_from_version_3_on_and_written_as_they_were_recorded() {
-    let with_deleted_queue = |version| {
-        let to = ProtocolVersion::from_number(version);
-        let mut registry = Registry::default();
-        registry.apply(Command::RegisterNode(NodeRegistration {
-            protocol_version: to,
-            ..registration(node("a"), None)
-        }));
-        registry.apply(Command::RaiseVersion { to });
-        let revision = |registry: &Registry| registry.queue(&queue_name("q")).revision;
-        registry.apply(put_queue("q", revision(&registry), 5));
-        registry.apply(delete_queue("q", revision(&registry)));
-        EncodedSnapshot {
-            registry,
-            ..snapshot()
-        }
-    };
     assert_eq!(needed_version(&with_deleted_queue(2)).get(), 1);
     assert_eq!(needed_version(&with_deleted_queue(3)).get(), 3);
     assert_format("snapshot-former-sources", &with_deleted_queue(3));
+}
+
+#[test]
+fn version_4_remembers_a_deleted_queue_until_it_is_created_again() {
+    let name = queue_name("q");
+    assert!(!with_deleted_queue(3).registry.is_queue_deleted(&name));
+    let deleted = with_deleted_queue(4);
+    assert_eq!(needed_version(&deleted).get(), 4);
+    assert_format("snapshot-deleted-queue", &deleted);
+
+    let mut registry = deleted.registry;
+    registry.apply(remove_queue("q", registry.queue(&name).revision));
+    assert!(registry.is_queue_deleted(&name));
+    registry.apply(put_queue("q", registry.queue(&name).revision, 5));
+    assert!(!registry.is_queue_deleted(&name));
 }
 
 #[test]

@@ -181,6 +181,12 @@ impl RegistryHandle {
         self.inner.replica.read().former_subscriptions(group, now)
     }
 
+    /// Returns the [last pattern](crate::Registry::last_pattern) of a group, from this node's replica.
+    pub fn last_pattern(&self, group: &GroupId) -> Option<String> {
+        let registry = self.inner.replica.read();
+        registry.last_pattern(group).map(str::to_owned)
+    }
+
     /// Returns where a group has had commits, from this node's replica.
     pub fn remembered_group(&self, group: &GroupId) -> Option<RememberedGroup> {
         self.inner.replica.read().remembered_group(group).cloned()

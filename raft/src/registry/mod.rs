@@ -142,6 +142,9 @@ pub struct Registry {
     former_sources: FormerSources,
     #[serde(default, with = "Since::<4>")]
     deleted_queues: BoundedMap<QueueName, ()>,
+    /// Apart from `former_subscriptions`, which decide where `latest` starts and must not be pushed out.
+    #[serde(default, with = "Since::<4>")]
+    last_patterns: BoundedMap<GroupId, String>,
 }
 
 impl Registry {
@@ -389,6 +392,12 @@ impl Registry {
         now: Timestamp,
     ) -> Vec<Arc<FormerSubscription>> {
         self.former_subscriptions.of_group(group, now)
+    }
+
+    /// Returns the pattern that a session of this group has given up last, whatever its reset policy
+    /// was, unless a session that named its topics has ended since.
+    pub fn last_pattern(&self, group: &GroupId) -> Option<&str> {
+        self.last_patterns.get(group).map(String::as_str)
     }
 
     /// Returns where a group has had commits, unless it was deleted or had to make room for others.

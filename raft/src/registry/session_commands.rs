@@ -5,7 +5,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use sluice_types::{
-    Claim, ConsumerId, Epoch, GroupId, NodeId, Partitions, Right, Timestamp, TopicSelector,
+    AssignmentMode, Claim, ConsumerId, Epoch, GroupId, NodeId, Partitions, Right, Timestamp,
+    TopicSelector,
 };
 
 use super::{CommandOutcome, Registry, Session};
@@ -139,9 +140,26 @@ impl Registry {
         match (&before.spec.options.selector, &after.spec.options.selector) {
             (Some(TopicSelector::Names(_)), Some(TopicSelector::Names(_))) => {}
             (old, new) if old == new => {}
-            _ => self.former_subscriptions.insert(&before),
+            _ => self.remember_subscription(&before),
         }
         outcome
+    }
+
+    /// Keeps for its group what a session has subscribed to, because it ends or changes its selector.
+    fn remember_subscription(&mut self, session: &Session) {
+        self.former_subscriptions.insert(session);
+        // A node of an earlier protocol version could not read the patterns in a snapshot.
+        if self.active_version().get() < 4 {
+            return;
+        }
+        let spec = &session.spec;
+        if let Some(TopicSelector::Pattern(pattern)) = &spec.options.selector {
+            let principal = spec.principal.as_ref().map(|it| it.name.clone());
+            self.last_patterns
+                .insert(spec.group_id.clone(), pattern.clone(), principal);
+        } else if session.mode == AssignmentMode::Subscribed && !spec.topics.is_empty() {
+            self.last_patterns.remove(&spec.group_id);
+        }
     }
 
     /// Changes one session. `change` returns whether the session is then as requested.
@@ -166,7 +184,7 @@ impl Registry {
         let CommandOutcome::SessionChanged(session) = &outcome else {
             return outcome;
         };
-        self.former_subscriptions.insert(session);
+        self.remember_subscription(session);
         self.former_subscriptions
             .note_session_end(&session.spec.group_id, at);
         if !lost_rights.is_empty() {
@@ -212,6 +230,7 @@ impl Registry {
         }
         self.remembered_groups.remove(group);
         self.former_subscriptions.remove(group);
+        self.last_patterns.remove(group);
         CommandOutcome::GroupForgotten
     }
 

@@ -112,9 +112,8 @@ async fn a_job_is_told_that_its_topic_was_deleted() {
 async fn a_new_topic_of_a_pattern_counts_before_any_session_has_found_it() {
     let topic = TestTopic::create(1).await;
     let kafka = topic.kafka();
-    // Only with `latest` does the registry keep the pattern of a session that has ended.
     let pattern = json!({"topics": null, "topic_pattern": format!("{}.*", topic.name()),
-                         "auto_offset_reset": "latest"});
+                         "auto_offset_reset": "earliest"});
     let job = topic.subscribe(pattern).await;
     wait_until_caught_up(&job).await;
     let add_topic = async |suffix: &str| {

@@ -257,12 +257,16 @@ impl Ownership {
     ) -> Result<BTreeSet<TopicName>, Error> {
         let core = &self.core;
         let sessions = core.registry.list(Some(group), None, usize::MAX);
-        let former = core.registry.former_subscriptions(group, core.clock.now());
-        let last = former.last().filter(|_| sessions.is_empty());
+        let last_pattern = core.registry.last_pattern(group);
+        let last = last_pattern.map(TopicSelector::Pattern).or_else(|| {
+            // Before protocol version 4, the registry has kept only the patterns of `latest`.
+            let former = core.registry.former_subscriptions(group, core.clock.now());
+            former.last().map(|it| it.selector.clone())
+        });
         let of_sessions = sessions
             .iter()
             .filter_map(|it| it.spec.options.selector.as_ref());
-        let mut selectors = Vec::from_iter(last.map(|it| &it.selector));
+        let mut selectors = Vec::from_iter(last.as_ref().filter(|_| sessions.is_empty()));
         selectors.extend(of_sessions);
         selectors.dedup();
         let mut lookup = TopicLookup::new(&core.host.kafka, caller.kafka_identity());

@@ -389,6 +389,40 @@ fn version_4_remembers_a_deleted_queue_until_it_is_created_again() {
 }
 
 #[test]
+fn version_4_remembers_the_last_pattern_of_a_group_until_it_reads_topics_by_name() {
+    let run_session = |registry: &mut Registry, name: &str, stamp: u64, pattern: Option<&str>| {
+        let Command::Create(mut session) = create(name, stamp) else {
+            unreachable!()
+        };
+        session.spec.auto_offset_reset = sluice_types::OffsetReset::Earliest;
+        session.spec.options.selector = pattern.map(|it| TopicSelector::Pattern(it.to_owned()));
+        registry.apply(Command::Create(session));
+        registry.apply(Command::Delete {
+            claim: claim(name, 1),
+            at: Timestamp::from_millis(7),
+            lost_rights: Vec::new(),
+        });
+    };
+    let with_pattern = |version| {
+        let mut registry = registry_in_version(version);
+        run_session(&mut registry, "c", 1, Some("o.*"));
+        EncodedSnapshot {
+            registry,
+            ..snapshot()
+        }
+    };
+    assert_eq!(needed_version(&with_pattern(3)).get(), 1);
+    assert_eq!(needed_version(&with_pattern(4)).get(), 4);
+    assert_format("snapshot-last-pattern", &with_pattern(4));
+
+    let group = "g".parse().unwrap();
+    let mut registry = with_pattern(4).registry;
+    assert_eq!(registry.last_pattern(&group), Some("o.*"));
+    run_session(&mut registry, "d", 2, None);
+    assert_eq!(registry.last_pattern(&group), None);
+}
+
+#[test]
 fn a_seek_of_an_operator_is_written_as_it_was_recorded() {
     let seq = SeekSeq::from_number(300);
     let [offset, log_end] = [5, 20].map(|it| Offset::new(it).unwrap());

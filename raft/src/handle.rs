@@ -252,6 +252,11 @@ impl RegistryHandle {
         self.inner.replica.read().nodes().cloned().collect()
     }
 
+    /// Returns the protocol version that the cluster uses, from this node's replica.
+    pub fn active_version(&self) -> ProtocolVersion {
+        self.inner.replica.read().active_version()
+    }
+
     /// Returns whether this node's replica has a node that does not support this version.
     pub fn has_node_before(&self, version: ProtocolVersion) -> bool {
         self.inner.replica.read().has_node_before(version)

@@ -37,6 +37,12 @@ impl<const VERSION: u8> Since<VERSION> {
         Self::variant(value, serializer)
     }
 
+    /// Returns whether JSON leaves the field out, because it has its default. A type that is also an
+    /// argument of calls needs this as `skip_serializing_if`: older nodes refuse unknown fields.
+    pub fn is_left_out<T: Default + PartialEq>(value: &T) -> bool {
+        CURRENT.get() == u8::MAX && *value == T::default()
+    }
+
     /// Reads the field if the current version has it.
     ///
     /// # Errors

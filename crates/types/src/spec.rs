@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{ConsumerId, GroupId, KafkaUserName, Principal, ReadFilter, TopicName};
+use crate::{ConsumerId, GroupId, KafkaUserName, Principal, ReadFilter, Since, TopicName};
 
 /// Where a session starts to read if the group has no committed offset (`auto.offset.reset`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -103,21 +103,30 @@ pub struct RestInstance {
     pub min_bytes: u32,
     /// A value that differs in each request that creates an instance. So a second one with the same
     /// name is refused, while a second attempt of the same request finds its session.
-    ///
-    /// Its UUID version is 8 instead of 4 if [the server is assumed](Self::is_server_assumed). Unlike
-    /// another field or variant, a node of 0.1.0 can store and forward that, so instances can be
-    /// created during an upgrade and survive a rollback.
     pub request: Uuid,
+    /// Read it with [`is_server_assumed`](Self::is_server_assumed), which also knows older instances.
+    #[serde(
+        default,
+        with = "Since::<4>",
+        skip_serializing_if = "Since::<4>::is_left_out"
+    )]
+    pub has_assumed_server: bool,
 }
 
 impl RestInstance {
     /// Returns whether `server` is only the default, because neither the configuration nor the client
     /// has named one.
     pub fn is_server_assumed(&self) -> bool {
-        self.request.get_version() == Some(uuid::Version::Custom)
+        self.has_assumed_server || self.request.get_version() == Some(uuid::Version::Custom)
     }
 
-    pub fn mark_server_as_assumed(&mut self) {
+    /// Marks the server as assumed in a form that all nodes of the cluster can read. Before protocol
+    /// version 4, that is the UUID version 8 in `request`.
+    pub fn mark_server_as_assumed(&mut self, active_version: u32) {
+        if active_version >= 4 {
+            self.has_assumed_server = true;
+            return;
+        }
         let request = uuid::Builder::from_bytes(self.request.into_bytes());
         self.request = request.with_version(uuid::Version::Custom).into_uuid();
     }

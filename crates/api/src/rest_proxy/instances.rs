@@ -114,9 +114,11 @@ impl NewInstance {
                 .and_then(|it| u32::try_from(it.0).ok())
                 .unwrap_or(defaults.fetch_min_bytes),
             request: uuid,
+            has_assumed_server: false,
         };
         if is_assumed {
-            settings.mark_server_as_assumed();
+            let version = state.member.registry().active_version();
+            settings.mark_server_as_assumed(version.get());
         }
         let offset_reset = body.offset_reset.map(|it| it.to_ascii_lowercase());
         let auto_offset_reset = match offset_reset.as_deref() {

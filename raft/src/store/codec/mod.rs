@@ -26,7 +26,8 @@
 //! not proposed, and its client gets `upgrade_in_progress`. A field of a frame, or one that the
 //! registry computes, must keep its default until the active version is 2. A new variant goes to
 //! the end of its enum, with [`Since::variant`](sluice_types::Since::variant) or
-//! [`Since::unit`](sluice_types::Since::unit). `consensus/tests/upgrade.rs` has examples.
+//! [`Since::unit`](sluice_types::Since::unit). `consensus/tests/upgrade.rs` has examples. A field that
+//! calls carry too also needs [`Since::is_left_out`](sluice_types::Since::is_left_out).
 //!
 //! [`records`] has the types that are stored, `net::frame` has those that are only sent.
 

@@ -455,6 +455,7 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
         max_records: 500,
         min_bytes: 1,
         request: uuid::Uuid::from_u128(9),
+        has_assumed_server: false,
     });
     let filter = &mut session.spec.options.filter;
     for field in [
@@ -473,6 +474,45 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
     );
     let create = entry(12, Command::Create(session));
     assert_format("entry-create-options", &EncodedEntry::from(create));
+}
+
+#[test]
+fn version_4_has_a_field_for_the_assumed_server_of_an_instance() {
+    let named = RestInstance {
+        server: RestServer::Confluent,
+        wait_ms: 1000,
+        max_records: 500,
+        min_bytes: 1,
+        request: uuid::Uuid::from_u128(9),
+        has_assumed_server: false,
+    };
+    assert!(!named.is_server_assumed());
+    let assumed_in = |version: u32| {
+        let mut instance = named;
+        instance.mark_server_as_assumed(version);
+        let json = serde_json::to_string(&instance).unwrap();
+        assert_eq!(json.contains("has_assumed_server"), version == 4);
+        let forwarded: RestInstance = serde_json::from_str(&json).unwrap();
+        assert!(forwarded.is_server_assumed());
+        forwarded
+    };
+    let (earlier, later) = (assumed_in(3), assumed_in(4));
+    assert_eq!(needed_version(&earlier).get(), 1);
+    assert_eq!(needed_version(&later).get(), 4);
+
+    // In bytes of version 4, every instance has the field.
+    let commands = [named, earlier, later].map(|instance| {
+        let Command::Create(mut session) = create("c", 1) else {
+            unreachable!()
+        };
+        session.spec.options.rest_instance = Some(instance);
+        Command::Create(session)
+    });
+    let entry = LogEntry {
+        log_id: log_id(3, 12),
+        payload: EntryPayload::Normal(CommandBatch(commands.into())),
+    };
+    assert_format("entry-create-instances", &EncodedEntry::from(entry));
 }
 
 #[test]

@@ -91,7 +91,8 @@ async fn delete(
             error => error.into(),
         })?;
     }
-    if remembered.is_some() {
+    let last_pattern = request.state().monitor.registry().last_pattern(&id);
+    if remembered.is_some() || last_pattern.is_some() {
         forget(request.state(), &id).await?;
     }
     let principal = request.caller().principal().map(|it| &it.name);

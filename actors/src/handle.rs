@@ -255,6 +255,14 @@ impl SessionHandle {
         self.0.actor.do_send(SessionRequest::NoteLeftOut(topics));
     }
 
+    /// Reports that the client has reset the connection of a [response](crate::ResponseId), so it has
+    /// probably not read it.
+    pub fn note_reset(&self, response_number: u64) {
+        self.0
+            .actor
+            .do_send(SessionRequest::NoteReset(response_number));
+    }
+
     /// Renews the session, for a request that would not do that itself.
     pub fn renew(&self) {
         self.0.actor.do_send(SessionRequest::Renew);

@@ -21,8 +21,8 @@ pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use metrics::SessionTotals;
 pub use request::{
     AnsweredCommit, Assignment, Commit, Committed, PollRequest, PollResponse, Positions,
-    ReadySession, ResumeFrom, Seek, SessionSnapshot, SharedPoll, SnapshotState, TopicChange,
-    WriteAndCommit,
+    ReadySession, ResponseId, ResumeFrom, Seek, SessionSnapshot, SharedPoll, SnapshotState,
+    TopicChange, WriteAndCommit,
 };
 pub use session::{
     DeliveryAck, GroupMembershipOperation, MinResponse, ResponseSummary, ResponseWriter,

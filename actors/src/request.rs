@@ -51,6 +51,13 @@ pub struct PollRequest {
     pub trace: TraceSpan,
 }
 
+/// Identifies a response with records among those of all sessions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ResponseId {
+    pub claim: Claim,
+    pub number: u64,
+}
+
 /// The response to a poll: its body, and the delivery acknowledgement that must follow.
 #[derive(Debug)]
 pub struct PollResponse {
@@ -66,6 +73,8 @@ pub struct PollResponse {
     /// response. Acknowledge it when the whole body was sent. If it is dropped before, the response
     /// counts as lost.
     pub delivery_ack: DeliveryAck,
+    /// Set if the session must learn of a reset after the delivery, because the poll had no cursor.
+    pub id: Option<ResponseId>,
 }
 
 impl PollResponse {

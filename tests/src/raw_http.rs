@@ -100,6 +100,20 @@ impl RawConnection {
         self.post_partial(path, &body, body.len()).await;
     }
 
+    /// Sends a POST request as a proxy does, with `X-Forwarded-For`.
+    ///
+    /// # Panics
+    /// If the node has closed the connection.
+    pub async fn post_as_proxy(&mut self, path: &str, body: &Value) {
+        let body = body.to_string();
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
+             x-forwarded-for: 192.0.2.1\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        self.send(&request).await;
+    }
+
     /// Sends a POST request with the beginning of a JSON body. `length` is the announced
     /// `content-length`.
     ///

@@ -29,6 +29,8 @@ pub(crate) enum SessionRequest {
     Resume,
     Renew,
     NoteLeftOut(LeftOutTopics),
+    /// The client has reset the connection of the response with this number.
+    NoteReset(u64),
     #[cfg(feature = "test-util")]
     Panic(SessionReply<()>),
 }
@@ -71,7 +73,8 @@ impl SessionRequest {
             | Self::Abandon(..)
             | Self::Resume
             | Self::Renew
-            | Self::NoteLeftOut(_) => false,
+            | Self::NoteLeftOut(_)
+            | Self::NoteReset(_) => false,
             #[cfg(feature = "test-util")]
             Self::Panic(..) => false,
         }
@@ -88,6 +91,7 @@ impl SessionRequest {
             | Self::Resume
             | Self::Renew
             | Self::NoteLeftOut(_)
+            | Self::NoteReset(_)
             | Self::Snapshot(..) => false,
             #[cfg(feature = "test-util")]
             Self::Panic(..) => false,
@@ -103,7 +107,7 @@ impl SessionRequest {
             Self::Op(op) => op.refuse(error),
             Self::End(op) | Self::Abandon(op) => op.refuse(),
             Self::HandOver(reply) => reply.refuse(error),
-            Self::Resume | Self::Renew | Self::NoteLeftOut(_) => {}
+            Self::Resume | Self::Renew | Self::NoteLeftOut(_) | Self::NoteReset(_) => {}
             Self::Snapshot(reply) => reply.refuse(error),
             #[cfg(feature = "test-util")]
             Self::Panic(reply) => reply.refuse(error),

@@ -13,7 +13,7 @@
 //!                    response, pace
 //!                    encoding
 //!                    deliveries
-//!                    commit_pattern
+//!                    commit_pattern, resets
 //! ```
 //!
 //! Only `actor` knows actix. Every other module is a part that takes an event and returns what
@@ -50,6 +50,7 @@ mod prefetch;
 mod readiness;
 mod reply;
 mod reporter;
+mod resets;
 mod response;
 mod schemas;
 mod setup;

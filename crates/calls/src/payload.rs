@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sluice_actors::{DeliveryAck, PollResponse};
+use sluice_actors::{DeliveryAck, PollResponse, ResponseId};
 use sluice_cluster::queues::QueueResponse;
 
 /// A JSON document that the owner has written for the client. No other node parses or copies it.
@@ -13,6 +13,9 @@ use sluice_cluster::queues::QueueResponse;
 pub struct Payload {
     /// How many records the call has read or written, if it is about records.
     pub record_count: Option<usize>,
+    /// Set if a session must learn that the client has reset its connection after the delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response_id: Option<ResponseId>,
     #[serde(skip)]
     pub json: Vec<Bytes>,
     /// Set if a session or a queue waits for the delivery.
@@ -45,6 +48,7 @@ impl From<PollResponse> for Payload {
     fn from(response: PollResponse) -> Self {
         Self {
             record_count: Some(response.record_count),
+            response_id: response.id,
             json: response.body,
             ack: Some(Box::new(response.delivery_ack)),
         }

@@ -31,7 +31,7 @@ use crate::connection::{
 };
 use crate::event_stream::{Framing, StreamStart, accept_last_event_id_parameter};
 use crate::reply::content_negotiation::{ContentEncoding, accepts};
-use crate::reply::{Reply, alertmanager};
+use crate::reply::{Reply, alertmanager, reset_notice};
 use crate::request::context::{REQUEST_ID, RequestContext};
 use crate::request::query::take_parameter;
 use crate::request::record::RequestRecord;
@@ -173,6 +173,7 @@ impl PortService {
         };
         let page_origin = rules.allowed_origin(http.headers());
         let challenge = challenge(http.headers());
+        let is_direct = !reset_notice::is_from_proxy(http.headers());
         let metrics = &state.http_metrics;
         let measured = metrics.start_request(&path.metrics, http.method(), started_at);
         let record = RequestRecord::start(state, http, path, request_id, started_at);
@@ -194,8 +195,16 @@ impl PortService {
             permit.release_for_stream();
         }
         let principal = permit.principal();
+        let response_id = reply.response_id.take().filter(|_| is_direct);
+        let on_reset = response_id.map(|id| reset_notice::reporter(state, id));
         let mut response = reply
-            .into_client_response(path.dialect, encoding, principal.as_ref(), sending)
+            .into_client_response(
+                path.dialect,
+                encoding,
+                principal.as_ref(),
+                sending,
+                on_reset,
+            )
             .await;
         rules.add_cors_headers(page_origin, response.headers_mut());
         let mut access = path.routes.iter().map(|route| route.access);

@@ -202,6 +202,24 @@ async fn the_next_call_gets_the_messages_of_one_whose_client_has_gone() {
 }
 
 #[tokio::test]
+async fn the_next_call_gets_a_committed_message_whose_connection_was_reset() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 1).await;
+    let group = unique("group");
+    let body = json!({"topic": topic.name(), "group_id": group, "timeout": 60});
+    let mut unread = RawConnection::open(topic.client()).await;
+    unread.post("/consume", &body).await;
+    eventually(DEADLINE, "the message is committed", async || {
+        let committed = topic.kafka().committed(&group, topic.name()).await;
+        committed.unwrap().get(&0) == Some(&1)
+    })
+    .await;
+    unread.reset();
+    let next = consume(topic.client(), &body).await.expect(200);
+    assert_eq!(next["messages"][0]["offset"], 0, "{}", next.text);
+}
+
+#[tokio::test]
 async fn the_messages_of_a_broken_response_come_with_the_next_and_are_not_committed_before() {
     let topic = TestTopic::create_with(1, &[("max.message.bytes", "10000000")]).await;
     let kafka = topic.kafka();

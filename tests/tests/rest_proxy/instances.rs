@@ -5,6 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
+use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{AccessFile, TestCluster, TestKafka, TestNode, TestTopic, eventually, unique};
 
 use super::{DEADLINE, Instance, expect_error};
@@ -347,6 +348,24 @@ async fn a_response_comes_again_if_an_instance_that_has_committed_each_one_polls
             instance.post("/offsets", Value::Null).await.expect(200);
         }
     }
+}
+
+#[tokio::test]
+async fn a_response_comes_again_if_its_connection_is_reset() {
+    let topic = TestTopic::create(1).await;
+    write(topic.kafka(), topic.name(), &["a"]).await;
+    let instance = Instance::create(topic.client(), json!({"auto.commit.enable": true})).await;
+    instance.subscribe(&[topic.name()]).await;
+    let path = format!("{}/records", instance.path);
+    let lost = eventually(DEADLINE, "a response has the record", async || {
+        let mut connection = RawConnection::open(topic.client()).await;
+        connection.get(&path).await;
+        let records = connection.read_response().await;
+        (records[0]["value"] == "a").then_some(connection)
+    })
+    .await;
+    lost.reset();
+    assert_eq!(instance.read_values(1).await, json!(["a"]));
 }
 
 #[tokio::test]

@@ -62,6 +62,7 @@ use super::prefetch::Prefetch;
 use super::readiness::Readiness;
 use super::reply::SessionReply;
 use super::reporter::{self, Activity, KafkaOffsets, Reporter};
+use super::resets::Resets;
 use super::schemas::Schemas;
 use super::setup::{Environment, Setup};
 use super::timers::{IdleTimer, SingleTimer, TICK_INTERVAL, Timer, tick_schedule};
@@ -94,6 +95,7 @@ pub(crate) struct SessionActor {
     conversions: Conversions,
     deliveries: Deliveries,
     commit_pattern: CommitPattern,
+    resets: Resets,
     pace: Pace,
 
     idle_timer: IdleTimer,
@@ -183,7 +185,7 @@ impl Handler<SessionRequest> for SessionActor {
             SessionRequest::Op(op) => {
                 // Positions must move past offsets without records (transaction markers).
                 self.poll_kafka(ctx);
-                self.update_commit_pattern(&op);
+                self.note_client_op(&op);
                 self.enqueue_client_op(op, ctx);
             }
             SessionRequest::End(op) => self.enqueue_end_op(op, ctx),
@@ -198,6 +200,7 @@ impl Handler<SessionRequest> for SessionActor {
             SessionRequest::Assignment(reply) => reply.send(Ok(reporter::assignment(&self.member))),
             SessionRequest::Snapshot(reply) => self.snapshot(reply, ctx),
             SessionRequest::NoteLeftOut(topics) => self.reporter.note_left_out(&self.setup, topics),
+            SessionRequest::NoteReset(number) => self.apply_reset(number, ctx),
             SessionRequest::Renew => {}
             #[cfg(feature = "test-util")]
             SessionRequest::Panic(_reply) => panic!("panic requested by a test"),
@@ -245,7 +248,8 @@ impl SessionActor {
             schemas: Schemas::new(&setup),
             conversions: Conversions::default(),
             deliveries: Deliveries::new(setup.wake.clone()),
-            commit_pattern: CommitPattern::new(request.is_takeover),
+            commit_pattern: CommitPattern::default(),
+            resets: Resets::default(),
             pace: Pace::new(limit, setup.spec.session_timeout),
             idle_timer: IdleTimer::with_elapsed(idle_time),
             deadline_timer: SingleTimer::default(),
@@ -437,16 +441,18 @@ impl SessionActor {
         self.set_deadline_timer(ctx);
     }
 
-    fn update_commit_pattern(&mut self, op: &ClientOp) {
+    /// Notes what an op says about the latest response to a client without cursors.
+    fn note_client_op(&mut self, op: &ClientOp) {
         let pattern = &mut self.commit_pattern;
         match op {
             ClientOp::Assign(..) | ClientOp::ChangeTopics(..) => pattern.note_subscription_change(),
             // What an operator does says nothing about the client.
-            _ if !op.renews_session() => {}
+            _ if !op.renews_session() => return,
             ClientOp::Commit(_) | ClientOp::Transaction(..) => pattern.note_commit(),
             ClientOp::Seek(..) => pattern.forget_response(),
-            ClientOp::Positions(_) | ClientOp::AutoCommit => {}
+            ClientOp::Positions(_) | ClientOp::AutoCommit => return,
         }
+        self.resets.forget_response();
     }
 
     /// Queues an auto-commit if the session serves its client and needs an auto-commit.
@@ -470,6 +476,7 @@ impl SessionActor {
     fn begin_rewind(&mut self, cursor: Option<Cursor>, ctx: &mut Ctx) {
         self.refuse_current_poll(SessionError::Superseded, ctx);
         self.commit_pattern.forget_response();
+        self.resets.forget_response();
         if self.has_unfinished_response(cursor.as_ref()) {
             self.pace.note_unfinished_response();
         }

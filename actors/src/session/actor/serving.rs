@@ -27,7 +27,7 @@ use crate::session::prefetch::{remaining_refetch_time, unread_offsets};
 use crate::session::reply::SessionReply;
 use crate::session::response::{ResponseBuilder, ResponseSummary};
 use crate::session::timers::Timer;
-use crate::{PollRequest, PollResponse, SessionError, SharedPoll};
+use crate::{PollRequest, PollResponse, ResponseId, SessionError, SharedPoll};
 
 /// How long a poll waits for records of other partitions before it reports one that cannot be read.
 const OUT_OF_RANGE_DELAY: Duration = Duration::from_millis(600);
@@ -72,6 +72,7 @@ impl SessionActor {
         }
         if !acknowledges_delivered {
             self.commit_pattern.forget_response();
+            self.resets.forget_response();
         } else if !self.awaits_delivery_ack() {
             self.acknowledge_or_repeat(ctx);
         }
@@ -101,6 +102,25 @@ impl SessionActor {
         if is_lost {
             self.start_next_op(ctx);
         }
+    }
+
+    /// Takes a response back if its client has reset the connection. A poll that already waits has
+    /// acknowledged it, and an auto-commit may have followed, so this is like a poll with an older cursor.
+    pub(super) fn apply_reset(&mut self, response_number: u64, ctx: &mut Ctx) {
+        let Some(before) = self.resets.note_reset(response_number) else {
+            return;
+        };
+        if !self.is_running() {
+            return;
+        }
+        tracing::debug!(parent: &self.setup.span, "repeating a response whose connection was reset");
+        self.commit_pattern.forget_response();
+        self.polls.discard_gathered(&mut self.member);
+        let seek_to = self.member.state.resume_after(&before);
+        self.member.read_again(seek_to);
+        self.member.state.acknowledge_delivered();
+        self.queue_auto_commit(ctx);
+        self.start_next_op(ctx);
     }
 
     fn start_shared_poll(
@@ -513,7 +533,7 @@ impl SessionActor {
             return;
         };
         let cursor = self.member.state.response_cursor(response.count());
-        let cursor = self.setup.encode_cursor(&cursor);
+        let encoded_cursor = self.setup.encode_cursor(&cursor);
         let number = self.member.state.begin_delivery();
         let acknowledgement = poll.kind().acknowledgement();
         self.deliveries
@@ -523,7 +543,10 @@ impl SessionActor {
         if acknowledgement == Acknowledgement::ByNextRequest && poll.acknowledges_delivered() {
             self.commit_pattern.note_response();
         }
-        self.respond(poll, response, cursor, number);
+        if poll.acknowledges_delivered() {
+            self.resets.note_response(number, cursor);
+        }
+        self.respond(poll, response, encoded_cursor, number);
     }
 
     /// Responds to a poll without records. If a response is still in flight, the new cursor is from
@@ -576,6 +599,10 @@ impl SessionActor {
             && unread_offsets(&self.member) >= (waiting + record_count) as i64;
         self.polls.set_behind(is_behind);
         let queueing_delay = self.polls.queueing_delay(&poll);
+        let id = (number != EMPTY_RESPONSE && poll.acknowledges_delivered()).then(|| ResponseId {
+            claim: self.setup.claim.clone(),
+            number,
+        });
         poll.respond(PollResponse {
             body: response.into_chunks(&env.chunk_pool),
             record_count,
@@ -583,6 +610,7 @@ impl SessionActor {
             generation,
             queueing_delay,
             delivery_ack,
+            id,
         });
     }
 

@@ -30,6 +30,8 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 
+use sluice_http::reply::reset_notice::{ResetNotice, take_reset_notice};
+
 use crate::prelude::*;
 pub(crate) use description::{Delete, delete};
 pub(crate) use poll::Poll;
@@ -66,6 +68,7 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     PeerRoute::call::<assignment::Assign>(),
     PeerRoute::call::<description::Describe>(),
     PeerRoute::call::<description::Delete>(),
+    query_route!(ResetNotice, take_reset_notice),
 ];
 
 /// The errors of requests for an existing session.

@@ -3,6 +3,7 @@
 //! ```text
 //! usage.rs             who uses a connection, and its memory; limits the requests on a port
 //! stall_timer.rs       closes the connection if the client no longer reads (client_progress.rs)
+//! reset_watch.rs       notices that the client has not read a response
 //! expect_continue.rs   asks for the body, if the client waits for that
 //! missing_length.rs    accepts a POST without a body over HTTP/1.0
 //! upgrade_offer.rs     keeps the connection of a client that offers another protocol
@@ -12,6 +13,7 @@ mod client_progress;
 mod cutoff;
 pub mod expect_continue;
 mod missing_length;
+mod reset_watch;
 mod stall_timer;
 mod upgrade_offer;
 pub mod usage;
@@ -36,6 +38,8 @@ use crate::connection::client_progress::ClientProgress;
 use crate::connection::cutoff::CurrentCutoff;
 pub(crate) use crate::connection::cutoff::Cutoff;
 use crate::connection::missing_length::FirstHead;
+pub(crate) use crate::connection::reset_watch::OnReset;
+use crate::connection::reset_watch::ResetWatch;
 use crate::connection::stall_timer::{ClientStalled, StallTimer};
 use crate::connection::usage::{ConnectionUse, FIRST_READ_BYTES};
 use crate::tls::ClientCertificate;
@@ -92,6 +96,7 @@ struct SendFlags {
     is_closing: Cell<bool>,
     has_client_left: Cell<bool>,
     cutoff: CurrentCutoff,
+    reset_watch: ResetWatch,
     /// The HTTP server has one reference to this, and so has each request that it has parsed.
     data: OnceCell<Weak<Extensions>>,
 }
@@ -105,6 +110,11 @@ impl SendState {
     /// Makes the connection close if it still waits for the client when the cutoff is due.
     pub(crate) fn set_cutoff(&self, cutoff: &Cutoff) {
         self.0.cutoff.set(cutoff);
+    }
+
+    /// Calls `on_reset` if the client resets the connection before it sends anything more.
+    pub(crate) fn watch_for_reset(&self, on_reset: OnReset) {
+        self.0.reset_watch.begin(on_reset);
     }
 
     /// Returns whether the kernel has taken all data that was written to the connection. If not,
@@ -310,6 +320,13 @@ impl AsyncRead for Connection {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             read => read,
         };
+        let reset_watch = &this.sending.0.reset_watch;
+        match &read {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                reset_watch.note_reset()
+            }
+            _ => reset_watch.end(),
+        }
         if buffer.filled().len() == before && buffer.remaining() > 0 {
             this.sending.0.has_client_left.set(true);
         }
@@ -368,6 +385,8 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        // A client that leaves the end of TLS unread resets the connection too.
+        this.sending.0.reset_watch.end();
         // With TLS, this sends the message that ends it, and does not wait for that of the client.
         let closed = Pin::new(&mut this.stream).poll_shutdown(cx);
         this.check_client(cx, closed)

@@ -4,6 +4,7 @@ pub(crate) mod alertmanager;
 mod body;
 mod compress;
 pub(crate) mod content_negotiation;
+pub mod reset_notice;
 pub mod tracked_body;
 
 use std::mem;
@@ -18,6 +19,7 @@ use actix_web::http::header::{
 };
 use bytes::Bytes;
 use serde::Serialize;
+use sluice_actors::ResponseId;
 use sluice_calls::{AckOnDelivery, Payload};
 use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
@@ -25,7 +27,7 @@ use sluice_types::PrincipalName;
 use tokio::sync::mpsc::Receiver;
 
 use super::api_definition::Dialect;
-use super::connection::SendState;
+use super::connection::{OnReset, SendState};
 use crate::event_stream::EventBody;
 use sluice_calls::problem::{Code, Problem, owner_unavailable};
 
@@ -50,6 +52,8 @@ pub struct Reply {
     headers: Vec<(HeaderName, HeaderValue)>,
     body: Body,
     ack: Option<ReplyAck>,
+    /// Set if a session must learn of a reset after the delivery.
+    pub(crate) response_id: Option<ResponseId>,
     /// The events of a stream, instead of the body.
     events: Option<Box<EventBody>>,
     /// The parts of a body that is sent while the request still arrives, instead of the body.
@@ -99,6 +103,7 @@ impl From<Payload> for Reply {
             body: payload.json.into_iter().collect(),
             record_count: payload.record_count.map(|count| count as u64),
             ack: payload.ack.map(ReplyAck::Tracked),
+            response_id: payload.response_id,
             ..Self::new(JSON, Bytes::new())
         }
     }
@@ -273,13 +278,15 @@ impl Reply {
         }
     }
 
-    /// Creates the response for the client, whose connection has this state.
+    /// Creates the response for the client, whose connection has this state. `on_reset` is called if
+    /// the client resets the connection after the delivery.
     pub(crate) async fn into_client_response(
         mut self,
         dialect: &Dialect,
         encoding: ContentEncoding,
         principal: Option<&PrincipalName>,
         sending: Option<SendState>,
+        on_reset: Option<OnReset>,
     ) -> HttpResponse<BoxBody> {
         for (name, value) in &mut self.headers {
             if dialect.media_type != JSON
@@ -314,7 +321,13 @@ impl Reply {
         }
         match self.ack {
             Some(ack) => {
-                let on_delivered = move || ack.ack();
+                let watched = on_reset.and_then(|on_reset| Some((sending.clone()?, on_reset)));
+                let on_delivered = move || {
+                    ack.ack();
+                    if let Some((connection, on_reset)) = watched {
+                        connection.watch_for_reset(on_reset);
+                    }
+                };
                 response.body(TrackedBody::new(self.body, sending, on_delivered))
             }
             None => response.body(self.body.into_bytes()),

@@ -104,6 +104,16 @@ impl Cursor {
         }
     }
 
+    /// Returns a cursor with the positions at which the records of this one's response begin.
+    #[must_use]
+    pub fn before_response(self) -> Self {
+        Self {
+            positions: self.response.starts,
+            response: ResponseStart::default(),
+            ..self
+        }
+    }
+
     /// Encodes the cursor as text. Positions that would make it longer than `MAX_LEN` are left
     /// out. About 1,000 positions fit, however large their offsets are.
     pub fn encode(&self, id: &ConsumerId) -> String {

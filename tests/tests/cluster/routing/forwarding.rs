@@ -269,6 +269,25 @@ async fn a_poll_whose_connection_to_the_owner_goes_silent_is_sent_again() {
     assert_eq!(partition_offsets(polled.expect(200).records()), [(0, 0)]);
 }
 
+#[tokio::test]
+async fn a_response_comes_again_if_its_client_resets_the_connection_to_the_entry_node() {
+    let kafka = TestKafka::shared().await;
+    let cluster = start_three(kafka).await;
+    let topic = create_topic(kafka, 1).await;
+    let (id, _, entry) = create_session_with_entry(&cluster, &topic).await;
+    let client = cluster.client(entry);
+    let mut connection = RawConnection::open(&client).await;
+    let path = format!("/api/consumers/{id}/consume");
+    connection.post(&path, &poll_body(60_000)).await;
+    assert!(connection.read_at_least(1).await);
+    // This waits for the delivery acknowledgement.
+    let position = client.position(&id).await.expect(200);
+    assert_eq!(position["offsets"][&topic]["0"], 1);
+    connection.reset();
+    let again = client.consume(&id, poll_body(60_000)).await.expect(200);
+    assert_eq!(partition_offsets(again.records()), [(0, 0)]);
+}
+
 /// A client disconnects while its poll waits at the owner, through another node.
 #[tokio::test]
 async fn a_poll_whose_client_leaves_the_entry_node_ends_at_the_owner() {

@@ -92,13 +92,10 @@ async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without
     let ten = json!({"max_records": 10});
     let mut received = Vec::new();
     for number in 0..6 {
-        if number == 1 || number == 3 {
-            // The client gives up when the whole response has reached its connection.
-            let mut connection = RawConnection::open(topic.client()).await;
-            connection.post(&session.path("consume"), &ten).await;
-            let lost = connection.read_response().await;
+        if number == 2 || number == 4 {
+            // A proxy takes the response, and its client has given up.
+            let lost = session.poll(ten.clone()).await;
             assert_eq!(lost["records"][0]["offset"], received.len());
-            connection.reset();
         }
         let polled = session.poll(ten.clone()).await;
         let offsets = partition_offsets(polled.records());
@@ -114,26 +111,47 @@ async fn a_client_that_commits_after_each_response_gets_a_lost_one_again_without
 async fn a_client_that_commits_every_other_response_gets_no_repeat_without_a_cursor() {
     let topic = TestTopic::create(1).await;
     topic.write(0, 6).await;
-    let session = topic.subscribe(json!({})).await;
-    for offset in 0..6 {
-        let polled = session.poll(json!({"max_records": 1})).await;
-        assert_eq!(partition_offsets(polled.records()), [(0, offset)]);
-        if offset % 2 == 1 {
-            session.commit(json!({})).await.expect(200);
+    for first_commit in [0, 1] {
+        let session = topic.subscribe(json!({})).await;
+        for offset in 0..6 {
+            let polled = session.poll(json!({"max_records": 1})).await;
+            assert_eq!(partition_offsets(polled.records()), [(0, offset)]);
+            if offset % 2 == first_commit {
+                session.commit(json!({})).await.expect(200);
+            }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_response_comes_again_if_a_direct_client_resets_its_connection() {
+    for topic in TestTopic::create_without_and_with_tls(1, &[]).await {
+        topic.write(0, 1).await;
+        let session = topic.subscribe(json!({"auto_commit": true})).await;
+        let mut connection = RawConnection::open(topic.client()).await;
+        connection.post(&session.path("consume"), &json!({})).await;
+        assert!(connection.read_at_least(1).await);
+        // The response counts as delivered, and a further poll has acknowledged it.
+        assert_eq!(session.positions().await, BTreeMap::from([(0, 1)]));
+        let next = session.poll(json!({"timeout_ms": 0})).await;
+        assert!(next.records().is_empty());
+        connection.reset();
+        assert_eq!(partition_offsets(&session.read(1).await), [(0, 0)]);
     }
 }
 
 /// haproxy ends its connections in this way.
 #[tokio::test]
-async fn a_reset_after_a_response_repeats_nothing() {
+async fn a_reset_by_a_proxy_repeats_nothing() {
     let topic = TestTopic::create(1).await;
     topic.write(0, 3).await;
     let session = topic.subscribe(json!({"auto_commit": true})).await;
     for offset in 0..3 {
         let mut connection = RawConnection::open(topic.client()).await;
         let one = json!({"max_records": 1});
-        connection.post(&session.path("consume"), &one).await;
+        connection
+            .post_as_proxy(&session.path("consume"), &one)
+            .await;
         let response = connection.read_response().await;
         assert_eq!(response["records"][0]["offset"], offset);
         // The node has seen the end of the response when it reports the position.

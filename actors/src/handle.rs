@@ -188,8 +188,9 @@ impl SessionHandle {
     /// Writes records and commits a cursor, all or nothing. Renews the session.
     ///
     /// # Errors
-    /// [`Error::NotTransactional`], [`SessionError::InvalidCursor`], [`Error::Rebalancing`], and
-    /// those of a transaction. After each, it is safe to send the same request again.
+    /// [`Error::NotTransactional`], [`SessionError::InvalidCursor`], [`Error::Rebalancing`],
+    /// [`Error::OffsetsExpired`], and those of a transaction.
+    /// After each, it is safe to send the same request again.
     pub async fn write_and_commit(
         &self,
         what: WriteAndCommit,

@@ -35,6 +35,10 @@ pub enum Error {
     /// The group has committed nothing, and the reset policy is `none`.
     #[error("the group has no committed offset for {0:?}")]
     NoCommittedOffset(Partitions),
+    /// The group has had commits in these partitions, and Kafka no longer has them. A transaction could
+    /// write the output of a record a second time.
+    #[error("kafka has deleted the group's committed offsets for {0:?}")]
+    OffsetsExpired(Partitions),
     /// A position is outside the partition's log, and the reset policy is `none`.
     #[error("position {position:?} of {partition} is outside its log, {first} to {end}")]
     OffsetOutOfRange {

@@ -1,5 +1,6 @@
 //! Tests that a session writes the output of each input once.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::{ApiKey, TestRecord};
 use sluice_tests::{ApiResponse, ApiResult, TestNode, TestSession, TestTopic, eventually};
@@ -213,6 +214,42 @@ async fn what_could_break_the_promise_is_refused_with_the_setting() {
             refused.text
         );
     }
+}
+
+#[tokio::test]
+async fn a_group_whose_offsets_are_gone_writes_nothing_until_they_are_reset() {
+    let mut copying = Copying::start(json!({})).await;
+    copying.copy_next().await;
+    copying.session.delete().await;
+    let group = copying.session.group().to_owned();
+    // This removes the offsets as their expiry does.
+    eventually(DEADLINE, "the group is empty and deleted", async || {
+        copying.input.kafka().delete_group(&group).await
+    })
+    .await;
+
+    let options = json!({"group_id": group, "value_format": "json"});
+    copying.session = copying.input.subscribe(options.clone()).await;
+    let start = &copying.session.subscribe_response["cursor"];
+    let empty = json!({"cursor": start, "records": []});
+    let refused = write_and_commit(copying.input.client(), copying.session.id(), empty).await;
+    refused.expect_problem(422, "no_committed_offset");
+    let refused = copying.send(&copying.poll(None, 1).await).await;
+    let refused = refused.expect_problem(422, "no_committed_offset");
+    assert!(refused.str_field("detail").contains("reset-offsets"));
+    copying.session.delete().await;
+
+    let path = format!("/api/groups/{group}/reset-offsets");
+    let reset = json!({"offsets": {copying.input.name(): {"0": 1}}, "create": true});
+    let admin = TestNode::shared().await.admin();
+    eventually(DEADLINE, "the offsets are reset", async || {
+        let response = admin.call(Method::POST, &path, &reset).await;
+        response.status() == Some(200) && response.response()["complete"] == true
+    })
+    .await;
+    copying.session = copying.input.subscribe(options).await;
+    copying.copy_next().await;
+    copying.expect(&["0", "1"], 2).await;
 }
 
 #[tokio::test]

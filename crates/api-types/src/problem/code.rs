@@ -250,8 +250,8 @@ codes! {
             action: "Delete it, and subscribe without that setting.",
         }
         NoCommittedOffset = "no_committed_offset", 422, "Nothing is committed", Client, Refused {
-            cause: "`auto_offset_reset` is `none`, and the group has no committed offset for the `partitions`. No session was created.",
-            action: "Commit start offsets first, or use `earliest` or `latest`.",
+            cause: "The group has no committed offset for the `partitions`. Either `auto_offset_reset` is `none`, and no session was created, or the offsets have expired, and a transaction was refused because it could repeat output.",
+            action: "Set the offsets with `sluice groups reset-offsets --create`. Instead of `none`, you can also use `earliest` or `latest`.",
         }
         SessionFailed = "session_failed", 500, "The session failed", Node, Failed {
             cause: "A bug in Sluice interrupted the session, which restarts automatically.",

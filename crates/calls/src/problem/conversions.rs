@@ -244,6 +244,11 @@ impl From<sluice_kafka::Error> for Problem {
                 "The group has no committed offset for these partitions, and auto_offset_reset is none: use earliest or latest, or commit an offset first.",
             )
             .with("partitions", partitions_json(&partitions)),
+            Error::OffsetsExpired(partitions) => Self::new(
+                Code::NoCommittedOffset,
+                "Kafka has deleted the group's offsets in these partitions, because they have expired or their topic was deleted. Nothing was written, because it may have been written before. Say where to continue: sluice groups reset-offsets GROUP TOPIC --create --to TIME, with the time at which the group stopped, or with earliest to process all records.",
+            )
+            .with("partitions", partitions_json(&partitions)),
             Error::OffsetOutOfRange { partition, position, first, end } => Self::new(
                 Code::OffsetOutOfRange,
                 format!("The position in {partition} is outside the log or missing: start at an offset from {first} to {end}. A session does that with a seek, or by itself unless auto_offset_reset is none."),

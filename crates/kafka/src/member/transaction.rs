@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sluice_runtime::Deadline;
-use sluice_types::{Offsets, Partitions};
+use sluice_types::{Offsets, Partitions, TopicPartition};
 use tokio::time::timeout_at;
 use tracing::Instrument;
 
@@ -45,12 +45,26 @@ impl<U> GroupMember<U> {
         }
     }
 
+    /// Returns the partitions of the input in which a missing commit must have expired. After a seek,
+    /// and in a topic that was created again, it is known where to start.
+    fn partitions_that_need_a_commit(&self, input: &TransactionInput) -> Partitions {
+        let remembered = self.remembered_partitions.as_ref();
+        let remembered = remembered.map(|read| read()).unwrap_or_default();
+        let needs_commit = |at: &TopicPartition| {
+            remembered.contains(at)
+                && input.continues_group(at)
+                && !self.metadata.known_topics.was_recreated(&at.topic)
+        };
+        input.partitions().iter().filter(needs_commit).collect()
+    }
+
     /// Commits the input in the transaction that `write` runs, unless the group has committed it
     /// before. Once it is polled, the future continues even if it is dropped.
     ///
     /// # Errors
     /// [`Error::Rebalancing`]: nothing was written, and another attempt may succeed. See
     /// [`has_lost_commit`](Self::has_lost_commit).
+    /// [`Error::OffsetsExpired`]: nothing was written, and somebody must say where to continue.
     /// [`Error::Fenced`]: the member is fenced. Those of `write`.
     pub fn transact<F>(
         &self,
@@ -65,6 +79,7 @@ impl<U> GroupMember<U> {
         let member = connection
             .as_ref()
             .and_then(|connection| connection.consumer.group_metadata());
+        let need_commit = self.partitions_that_need_a_commit(&input);
         let input = Arc::new(input);
         let seek_seq = self.state.seek_seq();
         let generation = self.state.generation();
@@ -91,6 +106,12 @@ impl<U> GroupMember<U> {
             let to_commit = Arc::clone(&input);
             let decide = move |commits: &mut Commits| -> Result<Commits, Error> {
                 reader.remove_outdated(commits, REQUEST_TIMEOUT)?;
+                // A transaction without records is refused too: its commit would hide the expiry.
+                let is_missing = |at: &TopicPartition| !commits.contains(at);
+                let expired: Partitions = need_commit.iter().filter(is_missing).collect();
+                if !expired.is_empty() {
+                    return Err(Error::OffsetsExpired(expired));
+                }
                 Ok(match to_commit.decide(commits) {
                     Decision::Commit(ends) => reader.with_metadata(&ends, seek_seq, to_commit.key),
                     Decision::Repeated | Decision::Superseded => Commits::new(),

@@ -142,6 +142,12 @@ impl TransactionInput {
         self.partitions.partitions()
     }
 
+    /// Returns whether the input can be committed in the partition, and no seek has chosen its start.
+    pub(crate) fn continues_group(&self, at: &TopicPartition) -> bool {
+        let input = self.partitions.get(at);
+        input.is_some_and(|input| input.is_valid && input.last_seek == SeekSeq::NONE)
+    }
+
     /// Decides what follows from the offsets that the group has committed.
     pub(crate) fn decide(&self, commits: &PartitionMap<OffsetAndMetadata>) -> Decision {
         let mut offsets = Offsets::new();

@@ -2,7 +2,7 @@
 #
 #   docker build --file deploy/Dockerfile --tag sluice --build-arg REVISION="$(git rev-parse HEAD)" .
 #
-# Run it with a read-only root file system, and with cluster.data_dir on a volume at /var/lib/sluice.
+# Run it with a read-only root file system, and with a named volume at /var/lib/sluice for the registry.
 
 ARG RUST=1.100.1
 # With a newer Debian, the program would need a newer glibc than deploy/release/portable allows.
@@ -43,6 +43,9 @@ COPY --from=build /root-of-image /
 # A numeric id, so that a platform can check that it is not root.
 USER 65532:65532
 ENV SLUICE_LOG_FORMAT=json SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt
+# The default of cluster.data_dir. As a volume, it can be written although the root is read-only.
+ENV STATE_DIRECTORY=/var/lib/sluice
+VOLUME /var/lib/sluice
 EXPOSE 8080 9091 7070
 # On SIGTERM the program drains, and then exits with 0.
 STOPSIGNAL SIGTERM

@@ -21,6 +21,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = Path(sys.argv[0]).name.removeprefix("check-")
+# A single node of a check leaves nothing in the state directory of the user.
+SINGLE_NODE = {"SLUICE_CLUSTER__IN_MEMORY": "true"}
 
 # A check adds its own options.
 parser = argparse.ArgumentParser(description=sys.modules["__main__"].__doc__)
@@ -92,7 +94,7 @@ class Harness:
         """Starts a node without peers, after Kafka. Returns its `Process`, with its `url`, when it is ready."""
         address = f"127.0.0.1:{self.call('reserve_port')}"
         command = [self.program("sluice"), "serve", "--kafka", self.bootstrap, "--http", address]
-        node = Process(name, command, self.folder, {"SLUICE_ADMIN__BIND": "127.0.0.1:0", **env})
+        node = Process(name, command, self.folder, {**SINGLE_NODE, "SLUICE_ADMIN__BIND": "127.0.0.1:0", **env})
         self.cleanup.callback(node.process.kill)
         node.url = f"http://{address}"
         node.wait("it is ready", lambda: get(f"{node.url}/readyz"), 60)
@@ -131,7 +133,7 @@ class Harness:
         admin = f"127.0.0.1:{self.call('reserve_port')}"
         command = [self.program("sluice"), "serve", "--kafka", self.bootstrap, "--http", address]
         env = {"SLUICE_HTTP__TLS__CERT_FILE": str(certificate), "SLUICE_HTTP__TLS__KEY_FILE": str(key)}
-        node = Process(name, command, self.folder, {"SLUICE_ADMIN__BIND": admin, **env})
+        node = Process(name, command, self.folder, {**SINGLE_NODE, "SLUICE_ADMIN__BIND": admin, **env})
         self.cleanup.callback(node.process.kill)
         node.url = f"https://{address}"
         node.certificate = certificate

@@ -148,12 +148,24 @@ impl TestNodeBuilder {
         self
     }
 
-    async fn launch(self) -> Result<TestNode, Error> {
+    async fn launch(mut self) -> Result<TestNode, Error> {
+        let run = RunDir::create("node")?;
+        // Most tests need no volume, and start faster without one. An older release refuses that key.
+        // A newer one must not use the state directory of the user.
+        if !self.environment.contains_key("SLUICE_CLUSTER__DATA_DIR") {
+            let (key, value) = match self.binary {
+                None => ("SLUICE_CLUSTER__IN_MEMORY", "true".to_owned()),
+                Some(_) => (
+                    "STATE_DIRECTORY",
+                    run.path().join("registry").display().to_string(),
+                ),
+            };
+            self.environment.entry(key.to_owned()).or_insert(value);
+        }
         let mut binary = match self.binary {
             Some(path) => path,
             None => node_binary().await?.to_owned(),
         };
-        let run = RunDir::create("node")?;
         let mut arguments = self.arguments;
         if let Some(setup) = self.setup {
             let script = format!(r#"{setup} && exec "$0" "$@""#);

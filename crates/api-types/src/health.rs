@@ -20,10 +20,10 @@ pub struct ReadyzResponse {
     pub access: ApiAccessMode,
     /// Whether the node reaches Kafka.
     pub kafka: ComponentStatus,
-    /// Whether a Raft leader is known. Only for nodes with `cluster.data_dir`.
+    /// Whether a Raft leader is known. Only for nodes with a volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<ComponentStatus>,
-    /// Whether the node has a lease. Only for nodes with `cluster.data_dir`.
+    /// Whether the node has a lease. Only for nodes with a volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<ComponentStatus>,
     pub node: String,

@@ -25,9 +25,12 @@ section! {
             .map(|name, env| name.unwrap_or_else(|| default_name(env))),
         /// The name of the cluster. Nodes of different clusters reject each other.
         pub id: String = name().default("sluice").map(|id, _| id.into()),
-        /// Where the node stores the registry of sessions, queues and nodes. Without it, the
-        /// registry is lost when the process ends.
-        pub data_dir: Option<PathBuf> = path("the path of a directory").optional("/var/lib/sluice"),
+        /// Where the node stores the registry of sessions, queues and nodes. Each node needs its own.
+        pub data_dir: Option<PathBuf> = path("the path of a directory")
+            .computed("the state directory of the service or the user", "/var/lib/sluice"),
+        /// Whether a node without `data_dir` keeps its registry only in memory. A restart then ends
+        /// all sessions, and a group whose offsets have expired counts as new.
+        pub in_memory: bool = boolean().default(false),
         /// The address to listen on for other nodes.
         pub bind: Option<SocketAddr> = address().optional("0.0.0.0:7070"),
         /// The address at which other nodes reach this one.

@@ -2,6 +2,7 @@
 //! [`sluice_cli`].
 
 mod access;
+mod data_dir;
 mod dev;
 mod kafka;
 mod recover;
@@ -132,9 +133,10 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
                 ..Flags::default()
             };
             let file = serve.config;
-            let config = load_config(file.as_deref(), env, &flags)?;
+            let mut config = load_config(file.as_deref(), env, &flags)?;
             config.kafka.check_files().map_err(report_config_errors)?;
             access::check_configured_file(&config.access)?;
+            data_dir::apply_default(&mut config, env).map_err(|text| report_mistake(&text))?;
             let env_copy = env.clone();
             let options = Options {
                 reload: Arc::new(move || Config::load(file.as_deref(), &env_copy, &flags).ok()),
@@ -277,10 +279,12 @@ fn run_on_runtime<Status: From<u8>>(work: impl Future<Output = Status>) -> Statu
 
 async fn serve(config: Config, options: Options) -> u8 {
     let name = config.cluster.node_name.clone();
+    let data_dir = config.cluster.data_dir.as_deref().and_then(Path::to_str);
     tracing::info!(
         node = name.as_str(),
         version = env!("CARGO_PKG_VERSION"),
         optimised = !cfg!(debug_assertions),
+        data_dir,
         "starting"
     );
     let mut stop_signals = match signals::StopSignals::listen() {

@@ -60,6 +60,44 @@ async fn a_poll_with_the_cursor_from_before_the_restart_repeats_what_was_not_con
 }
 
 #[tokio::test]
+async fn a_node_with_its_defaults_remembers_a_group_through_a_restart_on_another_host_name() {
+    let kafka = TestKafka::shared().await;
+    let state = tempfile::tempdir().unwrap();
+    let start_on = async |host: &str| {
+        let node = TestNode::builder()
+            .kafka(kafka)
+            // The default, which the builder replaces.
+            .env("SLUICE_CLUSTER__IN_MEMORY", false)
+            .env("STATE_DIRECTORY", state.path().display())
+            .env("HOSTNAME", host)
+            .start()
+            .await;
+        wait_until_ready(&node).await;
+        node
+    };
+    let topic = unique("orders");
+    let group = unique("group");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let spec = json!({"consumer_id": "reader", "group_id": group, "topics": [topic]});
+    let first = start_on("first-container").await;
+    first.client().subscribe(&spec).await.expect(200);
+    first.client().delete("reader").await.expect(204);
+    first.sigterm();
+    first.wait_exit(DEADLINE).await.unwrap();
+    // This removes the offsets as their expiry does.
+    eventually(DEADLINE, "the group is empty and deleted", async || {
+        kafka.delete_group(&group).await
+    })
+    .await;
+    kafka.fill(&topic, 10, 0).await.unwrap();
+
+    let second = start_on("second-container").await;
+    second.client().subscribe(&spec).await.expect(200);
+    let position = second.client().position("reader").await.expect(200);
+    assert_eq!(position["offsets"][&topic]["0"], 0);
+}
+
+#[tokio::test]
 async fn a_second_process_is_refused_on_a_volume_in_use() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;

@@ -11,8 +11,8 @@ use crate::prelude::*;
 ]}))]
 #[schema(as = ClusterResult)]
 pub struct ClusterResponse {
-    /// The id of the cluster. `null` until the node has joined one, and always without
-    /// `cluster.data_dir`.
+    /// The id of the cluster. `null` until the node has joined one, and always with a
+    /// registry in memory.
     #[schema(required)]
     pub id: Option<String>,
     /// The name of the Raft leader. `null` while none is known, or while no majority confirms the

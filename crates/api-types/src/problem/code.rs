@@ -319,7 +319,7 @@ codes! {
             cause: "The node is dead, draining or excluded, does not respond, does not reach Kafka, or lacks the capacity for the queue. The `detail` says which. The queue has not moved.",
         }
         NodeAlone = "node_alone", 409, "The node has no cluster", Client, Refused {
-            cause: "A node without `cluster.data_dir` is in no cluster, and cannot be drained.",
+            cause: "A node that keeps its registry in memory is in no cluster, and cannot be drained.",
             action: "Stop it with SIGTERM.",
         }
         LastNode = "last_node", 409, "No other node accepts work", Client, Refused {

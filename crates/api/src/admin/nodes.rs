@@ -14,7 +14,7 @@ operation! {
     /// Returns the cluster and its nodes.
     ///
     /// While there is no leader, the response is what this node itself knows, and may be out of
-    /// date. A node without `cluster.data_dir` reports only itself.
+    /// date. A node with a registry in memory reports only itself.
     SHOW: GET "/api/cluster" => serve_here(show),
     access: Admin(Read),
     errors: &[&[KafkaTimeout]],

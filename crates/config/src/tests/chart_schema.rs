@@ -26,6 +26,7 @@ const NOT_IN_CONFIG: &[&str] = &[
     "cluster.bind",
     "cluster.data_dir",
     "cluster.id",
+    "cluster.in_memory",
     "cluster.node_name",
     "cluster.peers",
     "cluster.secret",

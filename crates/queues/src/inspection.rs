@@ -152,6 +152,18 @@ pub struct ResultPage<T> {
     /// `None` at the end of the search.
     pub next: Option<SearchCursor>,
     pub searched: Searched,
+    /// Only counted in a search for dead letters.
+    #[serde(default)]
+    pub omissions: Omissions,
+}
+
+/// The dead letters that a request may have selected, and could not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Omissions {
+    /// Those that Kafka has deleted while they were open, since all were last discarded.
+    pub lost: u64,
+    /// Those that this request has read, and whose keys cannot be decoded.
+    pub undecodable_keys: u64,
 }
 
 /// An operator's action on an unfinished message.
@@ -239,8 +251,10 @@ pub struct ReasonCounts {
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenDeadLetters {
     pub count: u64,
-    /// False if there is a next request, or some keys could not be decoded.
+    /// False if there is a next request, or this or an earlier one has had omissions.
     pub is_complete: bool,
+    #[serde(default)]
+    pub omissions: Omissions,
     /// Set if dead letters may be left, because the time was over or the queue has no memory for more.
     pub next: Option<SearchCursor>,
 }

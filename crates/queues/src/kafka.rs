@@ -43,6 +43,7 @@ use crate::readers::Readers;
 use crate::search::FETCH_BYTES;
 use crate::state::label;
 use crate::storage::{GroupCommit, PartitionMetadata, Storage, TopicShape};
+use durability::may_raise_retention;
 use group_mark::GroupMark;
 pub use identity::{ClusterIdentity, StoredQueue};
 use key_decoders::KeyDecoders;
@@ -53,6 +54,7 @@ pub use topics::{PutMode, QueueChange};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_BATCH_BYTES: &str = "max.message.bytes";
+const RETENTION_MS: &str = "retention.ms";
 
 /// The Kafka clients that all queues of a node share. They belong to the node's own user.
 pub struct QueueClients {
@@ -159,6 +161,27 @@ impl Storage for KafkaStorage {
         self.admin()
             .set_topic_config(topic, (MAX_BATCH_BYTES, &bytes.to_string()))
             .await
+    }
+
+    async fn retention_ms(&self, topic: &TopicName) -> Result<Option<i64>, KafkaError> {
+        let configs = self.admin().topic_configs(topic.clone()).await?;
+        let retention = configs.get(RETENTION_MS).and_then(|it| it.parse().ok());
+        Ok(retention.filter(|ms: &i64| *ms >= 0))
+    }
+
+    async fn set_dead_letter_retention(
+        &self,
+        topic: &TopicName,
+        retention_ms: i64,
+    ) -> Result<(), KafkaError> {
+        if !may_raise_retention(topic) {
+            return Ok(());
+        }
+        self.admin()
+            .set_topic_config(topic, (RETENTION_MS, &retention_ms.to_string()))
+            .await?;
+        tracing::info!(%topic, retention_ms, "raised the retention for open dead letters");
+        Ok(())
     }
 
     async fn metadata(

@@ -66,8 +66,8 @@ pub use error::{Error, RecoveryCause};
 pub use group::{ForeignCommit, ForeignConsumers, GroupAhead};
 pub use handover::{HandoverGaps, HandoverState};
 pub use inspection::{
-    BulkRequest, CancelledMessages, DeadLetter, InspectedMessage, Intervention, PageRequest,
-    Position, ReasonCounts, ResultPage, ShownKey, ShownRecord, TakenDeadLetters,
+    BulkRequest, CancelledMessages, DeadLetter, InspectedMessage, Intervention, Omissions,
+    PageRequest, Position, ReasonCounts, ResultPage, ShownKey, ShownRecord, TakenDeadLetters,
 };
 pub use kafka::{
     ClusterIdentity, FoundLogs, FoundQueue, KafkaStorage, LOG_SETTINGS, PutMode, QueueChange,

@@ -11,7 +11,7 @@ use crate::search::{BackwardScan, SearchPart, default_partition};
 use crate::state::{Ending, Id};
 use crate::unfinished::{Purpose, Search};
 use crate::{
-    Error, InspectedMessage, JobPosition, MessageState, PageRequest, Queue, ResultPage,
+    Error, InspectedMessage, JobPosition, MessageState, Omissions, PageRequest, Queue, ResultPage,
     SelectedKey, Selector,
 };
 
@@ -69,11 +69,18 @@ impl Queue {
         self.0.check_selector(selector)?;
         let is_over = lookup.find_in_parts(parts).await?;
         let Search { cursor, budget, .. } = lookup.search;
+        // Only a search of the topics shows the jobs whose dead letters are lost.
+        let lacks_lost = parts.last() == Some(&SearchPart::DeadLetters)
+            && self
+                .0
+                .lost_dead_letters(selector, !lookup.messages.is_empty())
+                > 0;
         Ok(ResultPage {
             items: lookup.messages,
-            is_complete: is_over && !cursor.is_partial,
+            is_complete: is_over && !cursor.is_partial && !lacks_lost,
             next: (!is_over).then_some(cursor),
             searched: budget.searched,
+            omissions: Omissions::default(),
         })
     }
 }
@@ -176,12 +183,12 @@ impl Lookup<'_> {
         let Search {
             queue, selector, ..
         } = self.search;
-        let Some(dead_letter) = queue
-            .select_dead_letter(selector, record, &mut self.search.cursor)
-            .await?
-        else {
+        let Some((dead_letter, matches)) = queue.match_dead_letter(selector, record).await? else {
             return Ok(());
         };
+        if !self.search.cursor.accepts(matches) {
+            return Ok(());
+        }
         let job = dead_letter.job;
         let mut message = InspectedMessage::from(dead_letter);
         if !queue.lock().engine.sources().is_unread(id) {

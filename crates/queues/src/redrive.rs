@@ -17,7 +17,7 @@ use crate::shared::Inner;
 use crate::state::{Ending, Id, SourceId};
 use crate::window::Window;
 use crate::{
-    BulkRequest, DeadLetter, DeadLetterAction, Error, PageRequest, Queue, ReasonCount,
+    BulkRequest, DeadLetter, DeadLetterAction, Error, Omissions, PageRequest, Queue, ReasonCount,
     ReasonCounts, ResultPage, SearchCursor, Selector, TakenDeadLetters,
 };
 
@@ -103,16 +103,16 @@ impl Selection {
 }
 
 impl Inner {
-    /// Returns the dead letter in a record, if the queue has written it and it is selected.
+    /// Returns the dead letter in a record, if the queue has written it and it may be selected. The match
+    /// is unknown if that depends on a key that cannot be decoded.
     ///
     /// A request is only checked against the topics that the queue has now. So a dead letter from a
     /// topic that was taken out shows neither its content nor the reason that a worker gave.
-    pub(crate) async fn select_dead_letter(
+    pub(crate) async fn match_dead_letter(
         &self,
         selector: &Selector,
         record: &Record,
-        cursor: &mut SearchCursor,
-    ) -> Result<Option<DeadLetter>, Error> {
+    ) -> Result<Option<(DeadLetter, Match)>, Error> {
         // This is cheaper than checking the signature.
         let content = self.matches_content(selector, record).await?;
         if content == Match::No {
@@ -135,7 +135,35 @@ impl Inner {
             && selector
                 .dead_before
                 .is_none_or(|end| dead_letter.dead_at < end.as_millis());
-        Ok((is_selected && cursor.accepts(content)).then_some(dead_letter))
+        Ok(is_selected.then_some((dead_letter, content)))
+    }
+
+    /// Returns the dead letter in a record, if it is open and selected.
+    async fn select_dead_letter(
+        &self,
+        selector: &Selector,
+        id: Id,
+        record: &Record,
+        cursor: &mut SearchCursor,
+        omissions: &mut Omissions,
+    ) -> Result<Option<DeadLetter>, Error> {
+        if !self.lock().engine.sources().is_unread(id) {
+            return Ok(None);
+        }
+        let Some((dead_letter, matches)) = self.match_dead_letter(selector, record).await? else {
+            return Ok(None);
+        };
+        omissions.undecodable_keys += u64::from(matches == Match::Unknown);
+        Ok(cursor.accepts(matches).then_some(dead_letter))
+    }
+
+    /// Returns how many lost dead letters a request may have selected. Nothing is known about them, so
+    /// that is all, unless it has found the one job that it names.
+    pub(crate) fn lost_dead_letters(&self, selector: &Selector, has_found: bool) -> u64 {
+        if selector.job.is_some() && has_found {
+            return 0;
+        }
+        self.lock().engine.sources().lost_dead_letters()
     }
 }
 
@@ -164,32 +192,32 @@ impl Queue {
         let ranges = self.open_ranges(&cursor).await?;
         self.0.check_selector(selector)?;
         let mut scan = BackwardScan::new(&self.0, IsolationLevel::ReadUncommitted, ranges);
+        let mut omissions = Omissions::default();
+        let mut has_found = false;
         'batches: while let Some(batch) = scan.next(&mut budget).await? {
             for record in &batch.records {
-                let is_open = self
-                    .0
-                    .lock()
-                    .engine
-                    .sources()
-                    .is_unread(batch.id_of(record));
-                if is_open
-                    && let Some(dead_letter) = self
-                        .0
-                        .select_dead_letter(selector, record, &mut cursor)
-                        .await?
-                    && visit(dead_letter).is_break()
-                {
+                let id = batch.id_of(record);
+                let selecting =
+                    self.0
+                        .select_dead_letter(selector, id, record, &mut cursor, &mut omissions);
+                let Some(dead_letter) = selecting.await? else {
+                    continue;
+                };
+                has_found = true;
+                if visit(dead_letter).is_break() {
                     scan.go_back_to(record);
                     break 'batches;
                 }
             }
         }
         let is_over = cursor.continue_with(scan.rest());
+        omissions.lost = self.0.lost_dead_letters(selector, has_found);
         Ok(ResultPage {
             items: Vec::new(),
-            is_complete: is_over && !cursor.is_partial,
+            is_complete: is_over && !cursor.is_partial && omissions.lost == 0,
             next: (!is_over).then_some(cursor),
             searched: budget.searched,
+            omissions,
         })
     }
 
@@ -263,7 +291,8 @@ impl Queue {
     }
 
     /// Redrives or discards the selected open dead letters, the oldest first. In each partition it ends
-    /// where the dead letters end when it gets there, so it ends even if they fail again at once.
+    /// where the dead letters end when it gets there, so it ends even if they fail again at once. A discard
+    /// without conditions takes the lost ones too.
     ///
     /// # Errors
     /// Those of [`find_messages`](Self::find_messages) and [`Error::AmbiguousPosition`]. Only after
@@ -288,25 +317,37 @@ impl Queue {
             let is_full =
                 !request.is_preview && !self.has_memory_to_take(&request.selector, action);
             if has_advanced && (is_late || is_full) {
-                taken.next = Some(cursor);
-                return Ok(taken);
+                taken.next = Some(cursor.clone());
+                break;
             }
             if is_full {
                 return Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
             }
             let taking = self.take_first_of(&mut ranges, &mut window, &mut cursor, request, action);
             match taking.await {
-                Ok(count) => taken.count += count,
+                Ok(step) => {
+                    taken.count += step.count;
+                    taken.omissions.undecodable_keys += step.omissions.undecodable_keys;
+                }
                 // This error would tell the client that nothing has changed.
                 Err(Error::Kafka(_)) if has_advanced => {
-                    taken.next = Some(cursor);
-                    return Ok(taken);
+                    taken.next = Some(cursor.clone());
+                    break;
                 }
                 Err(error) => return Err(error),
             }
             has_advanced = true;
         }
-        taken.is_complete = !cursor.is_partial;
+        let is_over = taken.next.is_none();
+        let lost = this.lost_dead_letters(&request.selector, taken.count > 0);
+        let discards_all = action == DeadLetterAction::Discard && request.selector.is_empty();
+        if !discards_all {
+            taken.omissions.lost = lost;
+        } else if lost > 0 && is_over && !request.is_preview {
+            this.change(|engine| engine.repairs().discard_lost_dead_letters());
+            this.flush().await?;
+        }
+        taken.is_complete = is_over && !cursor.is_partial && taken.omissions.lost == 0;
         Ok(taken)
     }
 
@@ -320,7 +361,7 @@ impl Queue {
     }
 
     /// Takes the selected dead letters of one fetch, and removes what it has covered from the ranges. Returns
-    /// their number.
+    /// only their number and the undecodable keys.
     async fn take_first_of(
         &self,
         ranges: &mut Vec<SourceRange>,
@@ -328,26 +369,30 @@ impl Queue {
         cursor: &mut SearchCursor,
         request: &BulkRequest,
         action: DeadLetterAction,
-    ) -> Result<u64, Error> {
+    ) -> Result<TakenDeadLetters, Error> {
         let this = &*self.0;
         let reading = this.read_forward(window, IsolationLevel::ReadUncommitted, ranges);
         let batches = reading.await?;
         if batches.iter().any(Batch::has_gaps) {
             this.refresh_metadata().await?;
         }
+        let mut step = TakenDeadLetters::default();
         let mut selections = Vec::new();
         for (batch, range) in batches.into_iter().zip(ranges.iter_mut()) {
             range.offsets.start = batch.offsets.end;
-            selections.push(self.select_in(batch, cursor, request).await?);
+            selections.push(
+                self.select_in(batch, cursor, request, &mut step.omissions)
+                    .await?,
+            );
         }
         ranges.retain(|range| !range.offsets.is_empty());
         let wall = this.parts.clock.earliest();
-        let count = this.change(|engine| {
+        step.count = this.change(|engine| {
             let take = |selection: Selection| selection.take(request, action, engine, wall);
             selections.into_iter().map(take).sum()
         });
         this.flush().await?;
-        Ok(count)
+        Ok(step)
     }
 
     async fn select_in(
@@ -355,6 +400,7 @@ impl Queue {
         batch: Batch,
         cursor: &mut SearchCursor,
         request: &BulkRequest,
+        omissions: &mut Omissions,
     ) -> Result<Selection, Error> {
         let this = &*self.0;
         let selector = &request.selector;
@@ -366,20 +412,22 @@ impl Queue {
         let mut selected = Vec::new();
         for record in batch.records {
             let offset = record.offset.get();
+            let id = Id {
+                source: batch.source,
+                offset,
+            };
             if selector
                 .dead_before
                 .is_some_and(|end| record.timestamp >= end.as_millis())
             {
                 closed.remove(offset..offset + 1);
-            } else if let Some(dead_letter) =
-                this.select_dead_letter(selector, &record, cursor).await?
+            } else if let Some(dead_letter) = this
+                .select_dead_letter(selector, id, &record, cursor, omissions)
+                .await?
             {
                 closed.remove(offset..offset + 1);
                 selected.push(Selected {
-                    id: Id {
-                        source: batch.source,
-                        offset,
-                    },
+                    id,
                     job: dead_letter.job,
                     message: this.dead_letters.message(record),
                 });

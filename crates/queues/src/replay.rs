@@ -284,7 +284,7 @@ impl Queue {
             let page = self
                 .visit_dead_letters::<()>(&all, after.as_ref(), budget, leave_out)
                 .await?;
-            if page.is_complete {
+            if page.next.is_none() {
                 return Ok(());
             }
             if deadline < Instant::now() + START_TIME {

@@ -146,6 +146,8 @@ pub struct Broker {
     /// The fetches for operators' requests.
     searches: AtomicU64,
     group: Mutex<PartitionMap<GroupCommit>>,
+    /// The setting of the dead-letter topic. It deletes nothing.
+    retention_ms: Mutex<Option<i64>>,
 }
 
 impl Default for Broker {
@@ -165,6 +167,7 @@ impl Default for Broker {
             bytes_read: 0.into(),
             searches: 0.into(),
             group: Mutex::default(),
+            retention_ms: Mutex::default(),
         }
     }
 }
@@ -184,6 +187,14 @@ impl Broker {
 
     pub fn set_metadata(&self, metadata: Metadata) {
         *self.metadata.lock() = metadata;
+    }
+
+    pub fn retention_ms(&self) -> Option<i64> {
+        *self.retention_ms.lock()
+    }
+
+    pub fn set_retention_ms(&self, retention_ms: i64) {
+        *self.retention_ms.lock() = Some(retention_ms);
     }
 
     pub fn set_log_offline(&self) {
@@ -498,6 +509,20 @@ impl Storage for Connection {
 
     async fn prepare_dead_letters(&self, _: &QueueSpec, _: u64) -> Result<(), Error> {
         self.travel().await
+    }
+
+    async fn retention_ms(&self, _: &TopicName) -> Result<Option<i64>, Error> {
+        Ok(self.broker.retention_ms())
+    }
+
+    async fn set_dead_letter_retention(
+        &self,
+        _: &TopicName,
+        retention_ms: i64,
+    ) -> Result<(), Error> {
+        self.travel().await?;
+        self.broker.set_retention_ms(retention_ms);
+        Ok(())
     }
 
     async fn metadata(

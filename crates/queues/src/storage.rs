@@ -60,6 +60,16 @@ pub trait Storage: Send + Sync + 'static {
     /// Creates the dead-letter topic unless it exists, and lets it accept a record of this size.
     async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), Error>;
 
+    /// Returns the `retention.ms` of a topic; `None` if it is unlimited, or Kafka does not show it.
+    async fn retention_ms(&self, topic: &TopicName) -> Result<Option<i64>, Error>;
+
+    /// Sets the `retention.ms` of a dead-letter topic, unless its name says that it is somebody else's.
+    async fn set_dead_letter_retention(
+        &self,
+        topic: &TopicName,
+        retention_ms: i64,
+    ) -> Result<(), Error>;
+
     /// Describes the partitions of those topics that exist. If one of the `positions` is outside the
     /// offsets of its partition, that is certain.
     async fn metadata(

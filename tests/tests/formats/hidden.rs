@@ -247,6 +247,7 @@ async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
         assert_eq!(reasons["reasons"][0]["count"], *matches);
         for found in [reasons, get_selected(queue, "dead-letters").await] {
             assert_eq!(found["complete"], *matches == 2, "{found}");
+            assert_eq!(found["undecodable_keys"], 2 - *matches, "{found}");
         }
         assert_eq!(counted(queue, "redrive", "redriven").await, *matches);
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use sluice_tests::kafka::{StoredRecord, TestRecord};
 use sluice_tests::queue::ReceiptOutcome::Confirmed;
-use sluice_tests::{SeededRng, TestQueue, TestTopic, eventually, unique};
+use sluice_tests::{SeededRng, TestKafka, TestNode, TestQueue, TestTopic, eventually, unique};
 
 use super::{
     DEADLINE, letter_topic, new_queue, offsets, reject_next, wait_for_description,
@@ -181,6 +181,29 @@ async fn a_message_that_is_delivered_too_often_becomes_a_dead_letter() {
     assert!(headers.contains(&("sluice-reason", "max_deliveries")));
     assert!(headers.contains(&("sluice-delivery-count", "2")));
     assert!(headers.contains(&("sluice-detail", "last")));
+}
+
+#[tokio::test]
+async fn an_open_dead_letter_raises_the_retention_of_an_existing_topic() {
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let queue = TestQueue::new(topic.client(), &[topic.name()]);
+    let kafka = topic.kafka();
+    let letters = letter_topic(&queue);
+    let an_hour = [("retention.ms", "3600000")];
+    kafka
+        .create_topic_with(&letters, 1, &an_hour)
+        .await
+        .unwrap();
+    topic.write(0, 1).await;
+
+    reject_next(&queue, 1).await;
+
+    eventually(DEADLINE, "the retention is a week longer", async || {
+        kafka.topic_setting(&letters, "retention.ms").await == "608400000"
+    })
+    .await;
 }
 
 #[tokio::test]

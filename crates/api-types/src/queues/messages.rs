@@ -136,7 +136,8 @@ with_selector! {
 #[schema(example = json!({"messages": [{"topic": "orders", "partition": 0, "offset": 17, "state": "retrying", "key": "4711", "key_base64": null, "tenant": null, "record": null, "timestamp": 1769860800000i64, "delivery_count": 3, "worker": "billing-2", "reason": "card declined", "due_at": 1769860900000i64, "in_flight_ms": null, "replay": null, "dead_letter": null, "actions": ["run", "cancel", "reject"]}], "complete": true, "next": null, "searched": {"records": 6000, "back_to": 1769000000000i64}}))]
 pub struct MessagePage {
     pub messages: Vec<FoundMessage>,
-    /// False if messages may be missing: there is a `next`, or some records cannot be read now.
+    /// False if messages may be missing: there is a `next`, some records cannot be read now, or Kafka has
+    /// deleted open dead letters.
     pub complete: bool,
     /// Send it as `after` to continue; `null` at the end of the search.
     #[schema(required)]

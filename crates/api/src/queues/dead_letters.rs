@@ -85,6 +85,8 @@ async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem
     Reply::json(&DeadLetterPage {
         dead_letters: dead_letters.collect(),
         complete: page.is_complete,
+        lost: page.omissions.lost,
+        undecodable_keys: page.omissions.undecodable_keys,
         next: page.next.map(|cursor| cursor.to_string()),
         searched: page.searched,
     })
@@ -118,6 +120,8 @@ async fn count(request: &RequestContext, search: Search) -> Result<Reply, Proble
         other: counts.other,
         last_at: counts.last_at,
         complete: counts.reasons.is_complete,
+        lost: counts.reasons.omissions.lost,
+        undecodable_keys: counts.reasons.omissions.undecodable_keys,
         next: counts.reasons.next.map(|cursor| cursor.to_string()),
         searched: counts.reasons.searched,
     })
@@ -211,6 +215,8 @@ async fn redrive(request: &RequestContext, input: Selected) -> Result<Reply, Pro
     Reply::json(&RedriveResult {
         redriven: taken.count,
         complete: taken.is_complete,
+        lost: taken.omissions.lost,
+        undecodable_keys: taken.omissions.undecodable_keys,
         next: taken.next.map(|cursor| cursor.to_string()),
     })
 }
@@ -237,6 +243,8 @@ async fn discard(request: &RequestContext, input: Selected) -> Result<Reply, Pro
     Reply::json(&DiscardResult {
         discarded: taken.count,
         complete: taken.is_complete,
+        lost: taken.omissions.lost,
+        undecodable_keys: taken.omissions.undecodable_keys,
         next: taken.next.map(|cursor| cursor.to_string()),
     })
 }

@@ -44,6 +44,7 @@ impl Partial for DeadLetterPage {
     fn add(&mut self, earlier: Self) {
         self.dead_letters.splice(..0, earlier.dead_letters);
         self.searched.include(&earlier.searched);
+        self.undecodable_keys += earlier.undecodable_keys;
     }
 }
 
@@ -58,6 +59,7 @@ impl Partial for DeadLetterReasons {
 
     fn add(&mut self, earlier: Self) {
         self.other += earlier.other;
+        self.undecodable_keys += earlier.undecodable_keys;
         self.last_at = self.last_at.max(earlier.last_at);
         for counted in earlier.reasons {
             match self
@@ -88,6 +90,7 @@ impl Partial for RedriveResult {
 
     fn add(&mut self, earlier: Self) {
         self.redriven += earlier.redriven;
+        self.undecodable_keys += earlier.undecodable_keys;
     }
 }
 
@@ -102,6 +105,7 @@ impl Partial for DiscardResult {
 
     fn add(&mut self, earlier: Self) {
         self.discarded += earlier.discarded;
+        self.undecodable_keys += earlier.undecodable_keys;
     }
 }
 
@@ -172,7 +176,8 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
         };
     }
     queue.client.print(&output, &text);
-    check_complete(page.complete || page.next.is_some())
+    let is_complete = page.complete || page.next.is_some();
+    check_complete(is_complete, page.lost, page.undecodable_keys)
 }
 
 /// Returns the `dead_before` of an action that asks first. Dead letters that arrive during the question are
@@ -191,7 +196,7 @@ pub(super) async fn redrive(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), 
     let body = |step| selection(args, dead_before, step);
     let result: RedriveResult = args.carry_out(queue, "redrive", body, &question).await?;
     report(queue, args, &result, "redriven")?;
-    check_complete(result.complete)
+    check_complete(result.complete, result.lost, result.undecodable_keys)
 }
 
 pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
@@ -203,7 +208,7 @@ pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), 
     let body = |step| selection(args, dead_before, step);
     let result: DiscardResult = args.carry_out(queue, "discard", body, &question).await?;
     report(queue, args, &result, "discarded")?;
-    check_complete(result.complete)
+    check_complete(result.complete, result.lost, result.undecodable_keys)
 }
 
 fn report(
@@ -221,10 +226,20 @@ fn report(
     Ok(())
 }
 
-fn check_complete(is_complete: bool) -> Result<(), Failure> {
+fn check_complete(is_complete: bool, lost: u64, undecodable_keys: u64) -> Result<(), Failure> {
     if is_complete {
-        Ok(())
-    } else {
-        Err(Failure::new(EXIT_REFUSED, INCOMPLETE))
+        return Ok(());
     }
+    let message = if undecodable_keys > 0 {
+        format!(
+            "Dead letters whose keys cannot be decoded: {undecodable_keys}. Select them with --key-base64."
+        )
+    } else if lost > 0 {
+        format!(
+            "Open dead letters that Kafka has deleted: {lost}. Replay their jobs if you need them. When the others are handled too, discard --all --yes ends this report."
+        )
+    } else {
+        INCOMPLETE.to_owned()
+    };
+    Err(Failure::new(EXIT_REFUSED, message))
 }

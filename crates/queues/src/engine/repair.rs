@@ -230,6 +230,25 @@ impl<'a> Repairs<'a> {
     pub(crate) fn note_lost(&mut self, job: Id) {
         self.note_ending(job, Ending::Lost);
         self.store.count_deleted(1);
+        let mut losses = self.store.state().losses;
+        losses.dead_letters += 1;
+        self.store.note(Bookkeeping::Losses(losses));
+    }
+
+    /// Lets requests for dead letters be complete again. The jobs of the lost ones would then pass for
+    /// dead, so that ending is forgotten.
+    pub(crate) fn discard_lost_dead_letters(&mut self) {
+        let sources = self.store.sources().of_dead_letters();
+        let deleted = sources.filter(|known| !known.partition.exists);
+        for (id, end) in Vec::from_iter(deleted.map(|known| (known.id, known.partition.end))) {
+            let count = self.store.state().sources[&id].unread_before(end);
+            self.store.count_deleted(count);
+            self.store.skip_to(id, end);
+        }
+        self.store.rewrite(|state| {
+            state.losses.dead_letters = 0;
+            state.endings.forget(Ending::Dead);
+        });
     }
 
     /// Ends all messages up to the known ends of the topics. Dead letters are still written.

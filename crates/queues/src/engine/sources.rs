@@ -136,6 +136,15 @@ impl<'a> Sources<'a> {
             .sum()
     }
 
+    /// Counts the dead letters that were open when Kafka deleted them, or their topic.
+    pub(crate) fn lost_dead_letters(self) -> u64 {
+        let in_deleted_topic = self
+            .of_dead_letters()
+            .filter(|known| !known.partition.exists)
+            .map(|known| known.source.unread_before(known.partition.end));
+        self.state.losses.dead_letters + in_deleted_topic.sum::<u64>()
+    }
+
     /// Returns the topics of the queue in which it has not started, or that Kafka does not have.
     pub(crate) fn missing_topics(self) -> Vec<TopicName> {
         let mut missing = self.spec.topics.clone();

@@ -1,5 +1,7 @@
 //! Gives read-only access to a queue.
 
+use std::collections::BTreeMap;
+
 use sluice_types::{QueueOrder, QueueSpec};
 
 use super::capacity::Capacity;
@@ -13,7 +15,8 @@ use super::store::{
     flow_of_entry,
 };
 use crate::state::{
-    BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, PageKind, Stage, State, Stored, label,
+    BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, PageKind, SourceId, SourceKind, Stage,
+    State, Stored, label,
 };
 use crate::time::QueueTime;
 use crate::{Backpressure, MessageState, Receipt};
@@ -205,6 +208,23 @@ impl<'a> QueueView<'a> {
                 .values()
                 .flat_map(|backlog| backlog.iter()),
         )
+    }
+
+    /// Returns for each source of dead letters the lowest offset that a redriven message is read from.
+    pub(crate) fn first_redriven_offsets(self) -> BTreeMap<SourceId, i64> {
+        let mut firsts = BTreeMap::new();
+        let mut sources = self.state.sources.values();
+        if !sources.any(|source| matches!(source.kind, SourceKind::Redriven { .. })) {
+            return firsts;
+        }
+        for message in self.messages_in_memory() {
+            if message.origin.is_some() && message.copy.is_none() {
+                let source = self.sources.partition(message.id.source).origin();
+                let first = firsts.entry(source).or_insert(i64::MAX);
+                *first = message.id.offset.min(*first);
+            }
+        }
+        firsts
     }
 
     /// Returns whether a message has no copy, and the last metadata refresh has not found its topic.

@@ -6,15 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::TopicSettings;
-use sluice_types::{QueueSpec, TopicName, counted};
+use sluice_types::{QueueName, QueueSpec, TopicName, counted};
 
 use super::log_topic::number;
 use super::topics::NewTopic;
-use super::{CLEANUP_POLICY, KafkaStorage, MAX_BATCH_BYTES};
+use super::{CLEANUP_POLICY, KafkaStorage, MAX_BATCH_BYTES, RETENTION_MS};
 
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
-const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 const DEFAULT_REPLICAS: &str = "default.replication.factor";
 /// A broker's settings for the default retention, each with its unit in milliseconds. The first that
@@ -31,6 +30,12 @@ const UNLIMITED: u64 = u64::MAX;
 
 /// Settings by their names. There are none if Kafka's ACLs hide them.
 type Configs = BTreeMap<String, String>;
+
+/// Returns whether a topic is named like one that only has dead letters. A queue can name any topic that
+/// its creator may write to, and that right must not be enough to change the retention of other data.
+pub(super) fn may_raise_retention(topic: &TopicName) -> bool {
+    topic.as_str().ends_with(QueueName::DEAD_LETTER_SUFFIX)
+}
 
 /// Returns a setting for which -1 means no limit.
 fn limit(configs: &Configs, name: &str) -> Option<u64> {

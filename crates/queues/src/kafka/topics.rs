@@ -8,8 +8,9 @@ use sluice_kafka::admin::TopicSettings;
 use sluice_types::{KafkaIdentity, Partitions, QueueGroup, QueueSpec, TopicId, TopicName};
 use tokio::time::sleep;
 
+use super::durability::may_raise_retention;
 use super::identity::LogIdentity;
-use super::{CLEANUP_POLICY, ClusterIdentity, KafkaStorage, MAX_BATCH_BYTES};
+use super::{CLEANUP_POLICY, ClusterIdentity, KafkaStorage, MAX_BATCH_BYTES, RETENTION_MS};
 use crate::{Error, RecoveryCause, log};
 
 /// The time between two checks whether the brokers still report a deleted topic.
@@ -136,11 +137,15 @@ impl KafkaStorage {
         &self,
         spec: &QueueSpec,
     ) -> Result<(), KafkaError> {
+        let mut preferred = Vec::new();
+        if !may_raise_retention(&spec.dead_letter_topic) {
+            preferred.push((RETENTION_MS, "-1"));
+        }
         let topic = NewTopic {
             name: &spec.dead_letter_topic,
             partitions: None,
             required: &[(CLEANUP_POLICY, "delete")],
-            preferred: &[],
+            preferred: &preferred,
         };
         self.create_topic(spec, &topic).await
     }

@@ -25,6 +25,7 @@ mod removed_topics;
 mod repairs;
 mod replays;
 mod requests;
+mod retention;
 mod retries;
 mod shares;
 

@@ -39,6 +39,8 @@ struct ModelJob {
     reason: Option<String>,
     is_in_topic: bool,
     has_dead_letter: bool,
+    /// Whether its last ending is a dead letter that Kafka has deleted.
+    has_lost_dead_letter: bool,
 }
 
 impl ModelJob {
@@ -92,6 +94,15 @@ impl ModelJob {
         self.path = path;
         self.state = Waiting;
         self.reason = None;
+    }
+
+    fn forget_ending(&mut self) {
+        let before = MessageState::Ended;
+        if self.is_replayed() {
+            self.path = Path::Replayed { before };
+        } else {
+            self.state = before;
+        }
     }
 
     fn end_undelivered(&mut self, state: MessageState) {
@@ -205,6 +216,7 @@ impl Run {
                 reason: None,
                 is_in_topic: true,
                 has_dead_letter: false,
+                has_lost_dead_letter: false,
             });
         }
     }
@@ -221,6 +233,7 @@ impl Run {
             job.state =
                 fastrand::choice([Acknowledged, Acknowledged, Dead, Dead, Retrying]).unwrap();
             job.has_dead_letter |= job.state == Dead;
+            job.has_lost_dead_letter &= job.state == Retrying;
             let reason = Some(reason.into());
             let action = match job.state {
                 Dead => Action::Reject(reason),
@@ -280,6 +293,11 @@ impl Run {
             match action {
                 DeadLetterAction::Redrive => self.jobs[index].enter(Path::Redriven),
                 DeadLetterAction::Discard => self.jobs[index].state = Discarded,
+            }
+        }
+        if action == DeadLetterAction::Discard && selector.is_empty() {
+            for job in self.jobs.iter_mut().filter(|job| job.has_lost_dead_letter) {
+                job.forget_ending();
             }
         }
     }
@@ -361,6 +379,7 @@ impl Run {
         self.world.crash().await;
         for job in &mut self.jobs {
             job.has_dead_letter = false;
+            job.has_lost_dead_letter |= job.state == Dead;
             if job.state == Dead || (job.state == Waiting && job.path == Path::Redriven) {
                 self.lost += 1;
                 job.state = Lost;

@@ -65,6 +65,12 @@ impl Endings {
         all
     }
 
+    pub(crate) fn forget(&mut self, ending: Ending) {
+        for sets in self.0.values_mut() {
+            sets.remove(&ending);
+        }
+    }
+
     /// Halves the ending that takes the most memory, so that many acknowledgements do not push out a few cancels.
     pub(super) fn forget_older_half(&mut self) {
         let mut sizes = BTreeMap::<Ending, u64>::new();

@@ -160,7 +160,7 @@ pub(crate) struct Replay {
 pub(crate) struct Losses {
     /// Those that retention has deleted, or that were lost with their partition.
     pub deleted: u64,
-    /// The open dead letters among them.
+    /// The open dead letters among them, until all dead letters are discarded.
     pub dead_letters: u64,
     pub last_deleted_at: Option<QueueTime>,
     /// Those that compaction has removed.

@@ -9,11 +9,13 @@
 //!   reading.rs   scans the topics; loads records
 //!   pages.rs     reads pages
 //!   storing.rs   writes copies, pages, tombstones and dead letters
+//!   retention.rs keeps Kafka from deleting open dead letters
 //! ```
 
 mod metadata;
 mod pages;
 mod reading;
+mod retention;
 mod storing;
 mod writing;
 
@@ -65,6 +67,7 @@ enum Kind {
     Copy,
     DeleteGarbage,
     WriteDeadLetters,
+    KeepDeadLetters,
 }
 
 /// An error of a task ends the queue.
@@ -121,6 +124,9 @@ impl Queue {
             lease_seen_at: None,
         };
         planner.tasks.start(Kind::Publish, this.publish_progress());
+        planner
+            .tasks
+            .start(Kind::KeepDeadLetters, this.keep_dead_letters());
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             let wake_at = planner.plan();

@@ -15,7 +15,7 @@ with_selector! {
         /// Whether records with a delay that has ended are replayed too, by default `{default}`.
         #[schema(default = false)]
         pub include_delayed: bool,
-        /// Whether cancelled and discarded messages are replayed too, by default `{default}`.
+        /// Whether cancelled, purged and discarded messages are replayed too, by default `{default}`.
         #[schema(default = false)]
         pub include_cancelled: bool,
         /// The name of the replay, by default derived from the fields above. To replay the same records
@@ -137,7 +137,7 @@ pub struct Replay {
     #[schema(required)]
     pub matching: Option<u64>,
     /// In a preview, for how many of them the queue does not know how they have ended, for example because
-    /// they were purged or precede its start.
+    /// they precede its start.
     #[schema(required)]
     pub unknown: Option<u64>,
     /// In a preview, how many selected records it leaves out: those that are unfinished, dead, delayed,

@@ -9,7 +9,7 @@ use crate::prelude::*;
 operation! {
     /// Ends all messages that the queue has now, including those that are delayed or in flight.
     ///
-    /// Its topics keep their records, and its dead letters stay.
+    /// Its topics keep their records, and its dead letters stay. The messages count as cancelled.
     PURGE: POST "/api/queues/{queue}/purge" => serve_here(purge),
     call: Purge,
     audit: PurgeQueue,

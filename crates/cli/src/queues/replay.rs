@@ -25,7 +25,7 @@ pub(super) struct StartArgs {
     /// Also the records that had a delay
     #[arg(long)]
     include_delayed: bool,
-    /// Also the messages that were cancelled or discarded
+    /// Also the messages that were cancelled, purged or discarded
     #[arg(long)]
     include_cancelled: bool,
     /// A name with which the replay starts only once [default: derived from the selection, which differs

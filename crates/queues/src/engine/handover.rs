@@ -206,7 +206,7 @@ fn gaps_in_backlogs(queue: QueueView<'_>) -> impl Iterator<Item = Gap> {
         })
 }
 
-fn paged_entries(queue: QueueView<'_>) -> impl Iterator<Item = Entry> {
+pub(super) fn paged_entries(queue: QueueView<'_>) -> impl Iterator<Item = Entry> {
     queue.state.pages.values().flat_map(move |page| {
         let entries = page.bare_entries().into_iter().enumerate();
         entries

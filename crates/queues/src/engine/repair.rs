@@ -1,6 +1,6 @@
 //! Applies the actions of operators: cancel, purge, discard, and those on single messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,11 +8,13 @@ use sluice_kafka::Record;
 use sluice_types::{Limit, Timestamp};
 
 use super::delivering::Deliveries;
+use super::handover::paged_entries;
 use super::replay::Replays;
 use super::store::Store;
 use crate::message::deliver_at;
 use crate::state::{
-    Bookkeeping, DeadLetterCause, Ending, Entry, Id, MessageMeta, ReadyCause, SourceId, Stage,
+    Bookkeeping, DeadLetterCause, Ending, Entry, Id, MessageMeta, OffsetSet, ReadyCause, SourceId,
+    Stage,
 };
 use crate::{ActionResult, Cancelled, CancelledMessages, Error, Intervention, MessageState};
 
@@ -251,8 +253,35 @@ impl<'a> Repairs<'a> {
         });
     }
 
-    /// Ends all messages up to the known ends of the topics. Dead letters are still written.
+    /// Returns the jobs that a purge would end, by source. Those of replayed messages have ended before.
+    fn purged_jobs(&self) -> BTreeMap<SourceId, OffsetSet> {
+        let queue = self.store.view();
+        let mut jobs = BTreeMap::<SourceId, OffsetSet>::new();
+        for known in queue.sources.of_topics() {
+            let unread = known.source.next..known.partition.end;
+            jobs.insert(known.id, known.source.skipped.missing_in(unread));
+        }
+        let paged = paged_entries(queue).map(|entry| entry.message);
+        for message in queue.messages_in_memory().chain(paged) {
+            let is_dead = queue.entry(message.id).is_some_and(Entry::is_dead);
+            if !is_dead && !queue.sources.is_replayed(message.id.source) {
+                let job = message.origin.unwrap_or(message.id);
+                jobs.entry(job.source).or_default().insert(job.offset);
+            }
+        }
+        jobs
+    }
+
+    /// Cancels all messages up to the known ends of the topics. Dead letters are still written.
     pub(crate) fn purge(&mut self) {
+        for (source, mut offsets) in self.purged_jobs() {
+            offsets.compress();
+            self.store.note(Bookkeeping::ManyEnded {
+                source,
+                offsets,
+                ending: Ending::Cancelled,
+            });
+        }
         Replays::new(self.store).stop_replay_scan();
         for id in Vec::from_iter(self.store.sources().of_topics().map(|known| known.id)) {
             self.store

@@ -246,6 +246,37 @@ fn a_long_replay_takes_turns_with_new_messages_and_can_be_stopped() {
 }
 
 #[test]
+fn purged_jobs_are_replayed_only_with_the_cancelled_ones() {
+    run(4, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.produce(JOB);
+        world.drain(secs(5)).await;
+        world.produce_many(1_000, delayed(secs(300)));
+        world.produce_many(2, JOB);
+        world.scan().await;
+        sleep(secs(30)).await;
+        let queue = world.queue().await;
+        assert!(!queue.0.lock().engine.view().state.pages.is_empty());
+        assert!(world.receive(secs(1)).await.is_some());
+        world.produce(JOB);
+
+        queue.purge().await.unwrap();
+        world.crash().await;
+        sleep(secs(300)).await;
+
+        let mut selection = ReplaySelection {
+            includes_delayed: true,
+            ..ReplaySelection::default()
+        };
+        start_replay(&world, "plain", &selection).await;
+        assert_eq!(numbers(&world.drain(secs(5)).await), [0]);
+        selection.includes_cancelled = true;
+        start_replay(&world, "all", &selection).await;
+        assert_eq!(world.drain(secs(5)).await.len(), 1_004);
+    });
+}
+
+#[test]
 fn a_replay_ends_when_its_topic_is_created_again() {
     run(3, async {
         let world = World::start(spec(QueueOrder::None), 20_000).await;

@@ -62,7 +62,8 @@ pub struct ReplayStatus {
     pub started_at: Option<Timestamp>,
     /// How many offsets it reads.
     pub offsets: u64,
-    /// How many of them Kafka has deleted before they were read or delivered.
+    /// How many of them it has missed: Kafka has deleted them before they were read or delivered, or their
+    /// keys cannot be decoded.
     pub deleted_offsets: u64,
     /// How many of `offsets` are not read or not finished.
     pub remaining_offsets: u64,
@@ -82,19 +83,32 @@ pub struct ReplayPreview {
     pub unknown: u64,
     /// Those that are unfinished, dead, cancelled or discarded, or have a delay or an undecodable key.
     pub left_out: u64,
+    /// Those of `left_out` that only their undecodable key keeps out.
+    #[serde(default)]
+    pub undecodable_keys: u64,
     /// Set if there are more records to count.
     pub next: Option<SearchCursor>,
-    /// The offsets that it has searched, without the selected ones that it leaves out.
+    /// The offsets that it has searched, without the selected ones that it leaves out. Those with
+    /// undecodable keys stay, so that the replay counts them.
     pub bound: Option<PreviewBound>,
 }
 
 impl Inner {
     /// Returns whether a record that a source has yet to scan will be one of its messages.
     pub(crate) async fn takes(&self, source: SourceId, record: &Record) -> Result<bool, Error> {
+        Ok(self.matches_source(source, record).await? == Match::Yes)
+    }
+
+    /// Does the same, but tells if that is unknown because a replay cannot decode the record's key.
+    pub(crate) async fn matches_source(
+        &self,
+        source: SourceId,
+        record: &Record,
+    ) -> Result<Match, Error> {
         let selector = {
             let engine = &self.lock().engine;
             if !engine.sources().may_take(source, record) {
-                return Ok(false);
+                return Ok(Match::No);
             }
             engine
                 .sources()
@@ -102,7 +116,7 @@ impl Inner {
                 .cloned()
                 .unwrap_or_default()
         };
-        Ok(self.matches_content(&selector, record).await? == Match::Yes)
+        self.matches_content(&selector, record).await
     }
 }
 
@@ -152,6 +166,10 @@ impl Queue {
                         preview.matching += 1;
                         preview.unknown +=
                             u64::from(engine.jobs().final_state(job) == MessageState::Ended);
+                    }
+                    Match::Unknown if !plan.leaves_out(record) => {
+                        preview.left_out += 1;
+                        preview.undecodable_keys += 1;
                     }
                     Match::Yes | Match::Unknown => {
                         preview.left_out += 1;

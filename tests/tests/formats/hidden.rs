@@ -263,7 +263,8 @@ async fn a_queue_compares_a_key_only_with_a_schema_that_the_caller_may_see() {
     shop.ack(&replayed).await;
     eventually(DEADLINE, "the replay has ended", async || {
         let replays = shop.get("replays").await.expect(200);
-        replays["replays"][0]["remaining_offsets"] == 0
+        let replay = &replays["replays"][0];
+        replay["state"] == "incomplete" && replay["deleted_offsets"] == 1
     })
     .await;
     shop.delete().await.expect(204);

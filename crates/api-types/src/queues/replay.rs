@@ -97,7 +97,7 @@ pub enum ReplayState {
 
 /// A replay and its progress. Times are milliseconds since 1970-01-01 UTC.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "offsets": 1200, "deleted_offsets": 0, "left_out": null, "next": null, "note": null, "remaining_offsets": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
+#[schema(example = json!({"id": "5f2c9a1e07b3d846", "state": "running", "from": 1769860800000i64, "until": 1769864400000i64, "key": null, "key_base64": null, "tenant": null, "position": null, "until_offset": null, "include_delayed": false, "include_cancelled": false, "unknown": null, "started_at": 1769870000000i64, "offsets": 1200, "deleted_offsets": 0, "left_out": null, "undecodable_keys": null, "next": null, "note": null, "remaining_offsets": 800, "matching": null, "repeated": false, "partitions": [{"topic": "orders", "partition": 0, "from": 100, "until": 1303, "deleted_before": null}]}))]
 pub struct Replay {
     pub id: String,
     pub state: ReplayState,
@@ -129,7 +129,8 @@ pub struct Replay {
     pub started_at: Option<i64>,
     /// How many offsets it searches for the selected messages. A preview counts those as `matching`.
     pub offsets: u64,
-    /// How many of `offsets` Kafka has deleted before they were searched, or their messages delivered.
+    /// How many of `offsets` it has missed: Kafka has deleted them before they were searched or their
+    /// messages delivered, or their keys cannot be decoded.
     pub deleted_offsets: u64,
     /// How many of `offsets` are not searched yet, or have an unfinished message.
     pub remaining_offsets: u64,
@@ -144,7 +145,11 @@ pub struct Replay {
     /// cancelled or discarded, or whose key cannot be decoded.
     #[schema(required)]
     pub left_out: Option<u64>,
-    /// Set if a preview has more records to count. Send it as `after`, and add up these three counts.
+    /// In a preview, how many of those it leaves out only because their keys cannot be decoded. They make the
+    /// replay `incomplete`, and only `key_base64` selects them.
+    #[schema(required)]
+    pub undecodable_keys: Option<u64>,
+    /// Set if a preview has more records to count. Send it as `after`, and add up these four counts.
     #[schema(required)]
     pub next: Option<String>,
     /// Only in a dry run: what it has counted so far. Send it with `after`, and then with the real request.

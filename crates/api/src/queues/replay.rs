@@ -75,6 +75,7 @@ fn describe(status: ReplayStatus) -> Replay {
         matching: preview.map(|counted| counted.matching),
         unknown: preview.map(|counted| counted.unknown),
         left_out: preview.map(|counted| counted.left_out),
+        undecodable_keys: preview.map(|counted| counted.undecodable_keys),
         next: preview
             .and_then(|counted| counted.next.as_ref())
             .map(ToString::to_string),

@@ -59,6 +59,8 @@ impl Partial for Replay {
         self.matching = Some(self.count() + earlier.count());
         self.unknown = Some(self.unknown.unwrap_or(0) + earlier.unknown.unwrap_or(0));
         self.left_out = Some(self.left_out.unwrap_or(0) + earlier.left_out.unwrap_or(0));
+        self.undecodable_keys =
+            Some(self.undecodable_keys.unwrap_or(0) + earlier.undecodable_keys.unwrap_or(0));
     }
 }
 
@@ -146,6 +148,9 @@ fn describe_preview(preview: &Replay) -> String {
             "Left out, because they are unfinished, dead, delayed, cancelled or discarded, or their key cannot be decoded: {count}.\n"
         );
     }
+    if let Some(count @ 1..) = preview.undecodable_keys {
+        text += &format!("The replay will be incomplete. Keys that cannot be decoded: {count}.\n");
+    }
     for partition in &preview.partitions {
         if let Some(first) = partition.deleted_before {
             let topic = &partition.topic.0;
@@ -189,7 +194,7 @@ fn replays_table(replays: &[Replay]) -> String {
         .text("REPLAY", |row| &row.id)
         .text("STATE", |row| row.state)
         .number("MESSAGES LEFT", messages_left)
-        .number("OFFSETS DELETED", |row| row.deleted_offsets)
+        .number("OFFSETS MISSED", |row| row.deleted_offsets)
         .text("STARTED", |row| row.started_at.map(utc_time))
         .text("RANGE", range)
         .text("KEY", |row| row.key.as_ref().or(row.key_base64.as_ref()))
@@ -216,7 +221,7 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
     {
         return Err(Failure::new(
             EXIT_REFUSED,
-            "The replay may have missed messages, because Kafka has deleted records before their turn.",
+            "The replay may have missed messages, because Kafka has deleted records before their turn, or keys cannot be decoded.",
         ));
     }
     Ok(())

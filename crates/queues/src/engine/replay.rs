@@ -360,6 +360,15 @@ impl<'a> Replays<'a> {
         }
     }
 
+    /// Counts a record as missed whose key cannot be decoded. Skipping it keeps a second read, by this
+    /// owner or the next, from counting it again.
+    pub(crate) fn count_undecodable(&mut self, id: Id) {
+        if self.store.sources().is_unread(id) {
+            self.store.note(Bookkeeping::Skip(id));
+            self.store.note(Bookkeeping::LostInReplay(1));
+        }
+    }
+
     fn forget_previous_replay(&mut self) {
         self.store.remove_replay_sources();
         let replays = self.store.replays_mut();

@@ -277,6 +277,38 @@ fn purged_jobs_are_replayed_only_with_the_cancelled_ones() {
 }
 
 #[test]
+fn a_key_that_cannot_be_decoded_is_counted_once_and_makes_a_replay_incomplete() {
+    run(6, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.broker.append(NewRecord {
+            key: Some("\0\0\0\0\x07unknown schema".into()),
+            ..world.new_record(JOB)
+        });
+        world.produce(keyed(1));
+        world.drain(secs(5)).await;
+        let selection = ReplaySelection {
+            selector: by_key(1),
+            ..ReplaySelection::default()
+        };
+        let queue = world.queue().await;
+        let name = id("first");
+
+        let previewing = queue.preview_replay(&name, &selection, None, None, far_deadline());
+        let preview = previewing.await.unwrap().preview.unwrap();
+        assert_eq!([preview.matching, preview.undecodable_keys], [1, 1]);
+        let starting =
+            queue.start_replay(&name, &selection, preview.bound.as_ref(), far_deadline());
+        starting.await.unwrap();
+        world.crash().await;
+
+        assert_eq!(numbers(&world.drain(secs(5)).await), [1]);
+        let replay = newest_replay(&world).await;
+        assert_eq!(replay.state, ReplayState::Incomplete);
+        assert_eq!(replay.deleted_offsets, 1);
+    });
+}
+
+#[test]
 fn a_replay_ends_when_its_topic_is_created_again() {
     run(3, async {
         let world = World::start(spec(QueueOrder::None), 20_000).await;

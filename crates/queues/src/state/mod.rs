@@ -148,7 +148,8 @@ pub(crate) struct Replay {
     /// The topics that the queue had when it started.
     pub topics: BTreeSet<TopicName>,
     pub started_at: Timestamp,
-    /// How many offsets it reads, and how many of them Kafka has deleted before their delivery.
+    /// How many offsets it reads, and how many of them Kafka has deleted before their delivery, or have
+    /// a key that cannot be decoded.
     pub offsets: u64,
     pub deleted_offsets: u64,
     pub is_stopped: bool,

@@ -10,7 +10,9 @@ use tokio::time::sleep;
 use super::{ERROR_PAUSE, TaskResult};
 use crate::Error;
 use crate::dead_letters::from_copy;
-use crate::engine::{Demand, Engine, EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
+use crate::engine::{
+    Demand, Engine, EpochChange, Gaps, Gathered, Load, LoadedRecord, Match, SourceRange,
+};
 use crate::log::key_of;
 use crate::search::Batch;
 use crate::shared::{IDLE_TIME, Inner};
@@ -188,8 +190,14 @@ impl Inner {
             self.refresh_metadata().await?;
         }
         for record in batch.records {
-            if self.takes(batch.source, &record).await? {
-                partition.records.push_back(record);
+            let id = Id {
+                source: batch.source,
+                offset: record.offset.get(),
+            };
+            match self.matches_source(id.source, &record).await? {
+                Match::Yes => partition.records.push_back(record),
+                Match::Unknown => self.change(|engine| engine.replays().count_undecodable(id)),
+                Match::No => {}
             }
         }
         range.offsets.start = batch.offsets.end;

@@ -30,6 +30,7 @@ function describePreview(replay) {
       ${replay.unknown > 0 && ` The queue has no record of having run ${number(replay.unknown)} of them.`}
       ${replay.left_out > 0 && ` This leaves out ${count(replay.left_out, 'message')}, such as unfinished, dead or cancelled ones, even if they end before you confirm.`}
     </p>
+    ${replay.undecodable_keys > 0 && html`<p class="error">It may miss ${count(replay.undecodable_keys, 'message')} whose key cannot be decoded.</p>`}
     ${deleted.length > 0 && html`<p class="error">Kafka has deleted the records before ${deleted.join(', ')}.</p>`}`;
 }
 
@@ -81,7 +82,7 @@ export function RunningReplay({ name }) {
     html`
       <${Notice} tone="plain" title=${replay.state === 'running' ? `Replaying: up to ${count(replay.remaining_offsets, 'message')} left` : 'Stopping the replay'} action=${stop}>
         Records written ${range(replay)}${conditions(replay) && ` (${conditions(replay)})`}.
-        ${replay.deleted_offsets > 0 && html` <span class="error">It has missed up to ${count(replay.deleted_offsets, 'message')} that Kafka has deleted.</span>`}
+        ${replay.deleted_offsets > 0 && html` <span class="error">It has missed up to ${count(replay.deleted_offsets, 'message')} that Kafka has deleted, or whose key cannot be decoded.</span>`}
       <//>`
   );
 }

@@ -82,7 +82,7 @@ export function SearchPager({ search: { data, path }, query }) {
 }
 
 /** The fields of a response that count only its own page. */
-const COUNTS = ['cancelled', 'in_flight', 'redriven', 'discarded', 'matching', 'unknown', 'left_out'];
+const COUNTS = ['cancelled', 'in_flight', 'redriven', 'discarded', 'matching', 'unknown', 'left_out', 'undecodable_keys'];
 
 /** An error of a later page would otherwise look as if nothing was changed. */
 function withProgress(error, total, { body }) {

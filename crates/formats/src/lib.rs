@@ -29,9 +29,9 @@ pub use input::{
     decode_base64, read_headers,
 };
 pub use json::{
-    DetachedRecord, KnownSchemas, PayloadWriter, RecordEncoder, filtered_key, has_key_schema,
-    is_plain_key, json_at, write_headers_object, write_integer, write_position, write_record,
-    write_string,
+    AmbiguousPointer, DetachedRecord, KnownSchemas, PayloadWriter, RecordEncoder, filtered_key,
+    has_key_schema, is_plain_key, json_at, write_headers_object, write_integer, write_position,
+    write_record, write_string,
 };
 pub use output_format::{HeadersFormat, JsonDialect, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema, tree_bytes};

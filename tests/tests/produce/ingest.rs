@@ -384,6 +384,10 @@ async fn a_repeated_signed_request_cannot_change_the_record_if_the_file_has_the_
     let signed = ("x-hub-signature-256", &*signature);
     let refused = ingest(&client, &topic, "key=bo", &[signed], body).await;
     refused.expect_problem(422, "invalid_field");
+    let with_key = [signed, ("idempotency-key", "unsigned")];
+    let refused = ingest(&client, &topic, "", &with_key, body).await;
+    let refused = refused.expect_problem(422, "invalid_field");
+    assert!(refused.text.contains("id_header"), "{}", refused.text);
     let event = [
         "ce-specversion",
         "ce-id",

@@ -6,7 +6,7 @@ use sluice_http::input::json::unreadable_body;
 use sluice_kafka::transaction::KeyHash;
 
 use super::mapping::IdSource;
-use super::records::text_at;
+use super::records::{part_at, text_of};
 use crate::prelude::*;
 use crate::produce::idempotency::{Idempotency, refuse_key, sent_key};
 
@@ -46,7 +46,7 @@ pub(super) async fn find(
                 let place = pointer.as_str();
                 // With a boolean, all later deliveries would count as repeats.
                 let is_id = |id: &String| !matches!(id.as_str(), "" | "true" | "false");
-                let Some(id) = text_at(json, &pointer).filter(is_id) else {
+                let Some(id) = part_at(json, &pointer)?.and_then(text_of).filter(is_id) else {
                     let message =
                         format!("must have a text or a number at {place}, the id_pointer");
                     return Err(invalid_field("body", message));

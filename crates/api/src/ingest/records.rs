@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use sluice_formats::json_at;
+use sluice_formats::{AmbiguousPointer, json_at};
 use sluice_http::input::json::unreadable_body;
 use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_types::JsonPointer;
@@ -90,16 +90,23 @@ impl Records {
             }
             _ => None,
         };
-        let text = |pointer| text_at(json?, pointer);
+        let find = |pointer: &JsonPointer| match json.map(|json| part_at(json, pointer)) {
+            Some(Err(_)) if mapping.split == Split::Lines => Ok(None),
+            found => found.unwrap_or(Ok(None)),
+        };
+        let at_key_pointer = match &mapping.key_pointer {
+            Some(pointer) => find(pointer)?,
+            None => None,
+        };
         let key = if mapping.has_json_keys {
-            json_key(mapping, json)
+            json_key(mapping, at_key_pointer)
         } else {
-            let key = mapping.key_pointer.as_ref().and_then(text).map(Bytes::from);
+            let key = at_key_pointer.and_then(text_of).map(Bytes::from);
             key.or_else(|| mapping.key.clone())
         };
         let mut headers = mapping.headers.clone();
         for (name, pointer) in &mapping.header_pointers {
-            if let Some(text) = text(pointer) {
+            if let Some(text) = find(pointer)?.and_then(text_of) {
                 headers.push(name.as_bytes(), Some(text.as_bytes()));
             }
         }
@@ -140,7 +147,7 @@ fn take_line(rest: &mut Bytes) -> Option<Bytes> {
 /// Returns the text of the array in a body, which is valid JSON.
 fn find_array(body: &Bytes, pointer: Option<&JsonPointer>) -> Result<Bytes, Problem> {
     let json = serde_json::from_slice(body).map_err(|error| unreadable_body(body, &error))?;
-    let array = pointer.map_or(Some(json), |pointer| json_at(json, pointer));
+    let array = pointer.map_or(Ok(Some(json)), |pointer| part_at(json, pointer))?;
     match array.map(RawValue::get) {
         Some(array) if array.starts_with('[') => Ok(body.slice_ref(array.as_bytes())),
         _ => {
@@ -162,11 +169,7 @@ fn take_item(rest: &mut Bytes) -> Option<Bytes> {
 }
 
 /// Returns the JSON at the key's pointer, or else the fixed key as a JSON string.
-fn json_key(mapping: &Mapping, value: Option<&RawValue>) -> Option<Bytes> {
-    let pointer = mapping.key_pointer.as_ref();
-    let found = value
-        .zip(pointer)
-        .and_then(|(value, pointer)| json_at(value, pointer));
+fn json_key(mapping: &Mapping, found: Option<&RawValue>) -> Option<Bytes> {
     let text = match found.map(RawValue::get).filter(|text| *text != "null") {
         Some(text) => text.to_owned(),
         None => json!(String::from_utf8_lossy(mapping.key.as_ref()?)).to_string(),
@@ -174,9 +177,23 @@ fn json_key(mapping: &Mapping, value: Option<&RawValue>) -> Option<Bytes> {
     Some(text.into())
 }
 
+/// Returns what a pointer names.
+///
+/// # Errors
+/// 422 if it leads through a repeated member. Following one of the two would drop the other.
+pub(super) fn part_at<'j>(
+    json: &'j RawValue,
+    pointer: &JsonPointer,
+) -> Result<Option<&'j RawValue>, Problem> {
+    json_at(json, pointer).map_err(|AmbiguousPointer| {
+        let message = format!("must have each member of {} only once", pointer.as_str());
+        invalid_field("body", message)
+    })
+}
+
 /// Returns a string without its quotes, or a number or boolean as it is written.
-pub(super) fn text_at(json: &RawValue, pointer: &JsonPointer) -> Option<String> {
-    let text = json_at(json, pointer)?.get();
+pub(super) fn text_of(json: &RawValue) -> Option<String> {
+    let text = json.get();
     match text.as_bytes().first()? {
         b'"' => serde_json::from_str(text).ok(),
         b'[' | b'{' | b'n' => None,
@@ -226,5 +243,20 @@ mod tests {
         assert_eq!(parts("split=array", "[1,2,3,]"), Err(Code::MalformedJson));
         let with_keys = parts("split=lines&key=0123456789", "a\nb\nc");
         assert_eq!(with_keys, Err(Code::BodyTooLarge));
+    }
+
+    #[test]
+    fn a_pointer_through_a_repeated_member_is_refused_unless_that_costs_other_lines() {
+        let body = r#"{"a":[1],"a":[2],"b":3}"#;
+        for query in [
+            "array_pointer=/a",
+            "key_pointer=/a/0",
+            "header_pointer=h=/a/0",
+        ] {
+            assert_eq!(parts(query, body), Err(Code::InvalidField), "{query}");
+        }
+        for query in ["key_pointer=/b", "split=lines&key_pointer=/a/0"] {
+            assert_eq!(parts(query, body).unwrap(), [[body]], "{query}");
+        }
     }
 }

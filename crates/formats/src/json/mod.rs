@@ -32,5 +32,5 @@ pub use fields::{filtered_key, has_key_schema, is_plain_key};
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
 pub(crate) use number::{write_double, write_float};
-pub use pointer::json_at;
+pub use pointer::{AmbiguousPointer, json_at};
 pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};

@@ -103,8 +103,14 @@ async fn a_redelivered_webhook_is_stored_once_even_if_its_body_has_changed() {
     assert_eq!(first["written"], 2);
     let again = r#"{"id":7,"events":[1,2],"attempt":2}"#;
     expect_replay(ingest(by_pointer, &[], again).await, &first);
-    let missing = ingest(by_pointer, &[], r#"{"events":[3]}"#).await;
-    missing.expect_problem(422, "invalid_field");
+    for without_one_id in [
+        r#"{"events":[3]}"#,
+        r#"{"id":true,"events":[3]}"#,
+        r#"{"id":8,"id":9,"events":[3]}"#,
+    ] {
+        let refused = ingest(by_pointer, &[], without_one_id).await;
+        refused.expect_problem(422, "invalid_field");
+    }
 
     let lines = format!("{by_header}&split=lines");
     let delivery = [("x-github-delivery", "8")];

@@ -17,6 +17,7 @@
 //! commit/          commits
 //! seek.rs          seeks
 //! retention.rs     Kafka deletes the records or the commits of a stopped group
+//! expiry.rs        the same, on a broker that really lets commits expire
 //! groups/          sessions as members of consumer groups
 //! fencing.rs       a session is fenced by another member
 //! lifecycle/       how sessions are described, deleted and expire
@@ -28,6 +29,7 @@ mod caught_up;
 mod commit;
 mod consume;
 mod cursor;
+mod expiry;
 mod fairness;
 mod fencing;
 mod fetch_buffer;

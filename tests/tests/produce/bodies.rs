@@ -142,6 +142,27 @@ async fn every_route_decodes_its_body() {
 }
 
 #[tokio::test]
+async fn a_deflate_stream_is_read_past_any_number_of_empty_blocks() {
+    // Four blocks with fixed codes, each of which has only its end: ten bits each (RFC 1951, 3.2.6).
+    const EMPTY_BLOCKS: [u8; 5] = [0x02, 0x08, 0x20, 0x80, 0x00];
+    const ZLIB_HEADER_BYTES: usize = 2;
+    let (kafka, client, topic) = shared_topic(1).await;
+    let route = routes(&topic).pop().unwrap();
+    let stream = deflate(route.body.as_bytes());
+    let (header, blocks) = stream.split_at(ZLIB_HEADER_BYTES);
+    let empty_blocks = EMPTY_BLOCKS.repeat(280_000);
+    let body = [header, empty_blocks.as_slice(), blocks].concat();
+
+    route.send(&client, "", "deflate", body).await.expect(200);
+
+    let stored = read_all(kafka, &topic).await;
+    assert_eq!(
+        Vec::from_iter(stored.iter().map(|record| record.text())),
+        [VALUE]
+    );
+}
+
+#[tokio::test]
 async fn a_body_that_cannot_be_decoded_or_grows_too_large_writes_nothing() {
     let (kafka, client, topic) = shared_topic(1).await;
     let too_large = zstd(&vec![b' '; BODY_LIMIT + 1]);

@@ -143,6 +143,8 @@ pub struct IncomingCall<'a> {
     pub(super) entry_node: NodeName,
     pub(super) received_at: Instant,
     pub(super) when_busy: WhenBusy,
+    /// Whether it is a command to a queue.
+    pub(super) is_command: bool,
     pub(super) permit: &'a dyn CallPermit,
 }
 
@@ -276,6 +278,9 @@ impl IncomingCall<'_> {
         }
         let memory = &self.node.request_memory;
         let is_acknowledgement = self.when_busy == WhenBusy::Acknowledge;
+        // A command has passed its principal's share on the entry node. One owner gets the commands
+        // of all nodes, so a share here would refuse acknowledgements while half the memory is free.
+        let principal = principal.filter(|_| !self.is_command);
         let mut reservation = BodyReservation::default();
         reservation.grow(memory, principal, is_acknowledgement, bytes)?;
         Ok(reservation)

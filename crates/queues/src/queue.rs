@@ -174,12 +174,8 @@ impl Queue {
     /// Applies another configuration with the same order.
     pub fn set_spec(&self, spec: &Arc<QueueSpec>) {
         if !Arc::ptr_eq(self.0.lock().engine.spec(), spec) {
-            let loses_topic = !self.0.lock().engine.spec().topics.is_subset(&spec.topics);
+            self.0.lock().note_new_topics(&spec.topics);
             self.0.change(|engine| engine.set_spec(Arc::clone(spec)));
-            if loses_topic {
-                // It can name that topic. An error that lasts is noted again.
-                self.0.lock().kafka_error = None;
-            }
             self.refresh();
         }
     }

@@ -1,14 +1,14 @@
 //! Holds what the requests and the tasks of a queue share, behind one lock that nobody holds while waiting.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use sluice_kafka::Error as KafkaError;
-use sluice_types::Offsets;
+use sluice_types::{Offsets, TopicName};
 use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::Instant;
 
@@ -26,6 +26,8 @@ use crate::{Error, Message, QueueParts, Receipt, Receive, Received, WorkerRights
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
 /// A write to the log that takes longer is reported as an error.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
+/// How long after a topic has left the queue an earlier request for it can still fail.
+const LATE_ERROR_TIME: Duration = Duration::from_secs(60);
 
 thread_local! {
     static MAY_LOCK: Cell<bool> = const { Cell::new(true) };
@@ -135,6 +137,8 @@ pub(crate) struct Shared {
     pub foreign: ForeignActivity,
     pub kafka_error: Option<NotedError>,
     pub failed_dead_letters: Option<FailedDeadLetters>,
+    /// The topics that have left the queue while it was open here, and when.
+    left_topics: BTreeMap<TopicName, Instant>,
 }
 
 /// The dead letters of a write that has failed.
@@ -153,6 +157,24 @@ impl Shared {
             .iter()
             .any(is_unwritten)
             .then_some(failed.reason.as_str())
+    }
+
+    /// Drops the errors that can name a topic which leaves the queue, because its workers and viewers
+    /// may not know that name. An error that lasts is noted again.
+    pub(crate) fn note_new_topics(&mut self, topics: &BTreeSet<TopicName>) {
+        self.left_topics
+            .retain(|topic, at| !topics.contains(topic) && at.elapsed() < LATE_ERROR_TIME);
+        for topic in &self.engine.spec().topics - topics {
+            self.left_topics.insert(topic, Instant::now());
+            self.kafka_error = None;
+            self.failed_dead_letters = None;
+        }
+    }
+
+    /// Returns whether an error names a topic that has left the queue since its request began.
+    pub(crate) fn is_late_error(&self, text: &str) -> bool {
+        let mut left = self.left_topics.iter();
+        left.any(|(topic, at)| at.elapsed() < LATE_ERROR_TIME && text.contains(topic.as_str()))
     }
 
     /// Counts what the engine uses, and tells it what it may use.
@@ -285,6 +307,7 @@ impl Inner {
             foreign: ForeignActivity::default(),
             kafka_error: None,
             failed_dead_letters: None,
+            left_topics: BTreeMap::new(),
         };
         shared.update_limits();
         let no_refresh = Refresh {
@@ -381,6 +404,9 @@ impl Inner {
     /// Shows an error in the status, and logs it unless it is the same as the last one.
     pub(crate) fn note(&self, error: Error) {
         let mut shared = self.lock();
+        if shared.is_late_error(&error.to_string()) {
+            return;
+        }
         if shared.recent_error(IDLE_TIME) != Some(&error) {
             tracing::warn!(%error, "a queue has a problem with kafka");
         }

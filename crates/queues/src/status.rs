@@ -11,7 +11,7 @@ use crate::{Error, ForeignConsumers, QueueFigures};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueStatus {
     pub figures: QueueFigures,
-    /// The topics whose keys, tenants and reasons the figures can quote. The queue may have others by the
+    /// The topics whose names, keys, tenants and reasons it can quote. The queue may have others by the
     /// time that they are shown.
     pub topics: BTreeSet<TopicName>,
     /// Set while its Kafka group has members or is ahead of the queue, and for ten minutes after a

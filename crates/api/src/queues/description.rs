@@ -113,6 +113,11 @@ pub(crate) async fn queue_description(
             figures.redact();
         }
         retain_topics(&mut figures, &spec.topics);
+        for topic in status.topics.difference(&spec.topics) {
+            for error in [&mut figures.kafka_error, &mut figures.dead_letter_error] {
+                error.take_if(|text| text.contains(topic.as_str()));
+            }
+        }
     }
     let has_worker = figures.stuck.iter().any(|it| it.worker.is_some());
     if has_worker && !Scope::under_any_rules(request).sees_workers(name).await {

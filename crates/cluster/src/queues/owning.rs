@@ -1,6 +1,6 @@
 //! Opens the queues that this node owns, and stops those that it no longer does.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use sluice_queues::{
     Error, Memory, OwnerStorage, Queue, QueueFigures, QueueParts, QueueStatus, RecoveryCause,
 };
 use sluice_runtime::Backoff;
-use sluice_types::{QueueName, QueueSpec};
+use sluice_types::{QueueName, QueueSpec, TopicName};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -68,12 +68,27 @@ pub(super) struct Owned {
 
 struct Slot {
     /// The error is that of the last attempt to open it.
-    queue: Option<Result<RunningQueue, Error>>,
+    queue: Option<Result<RunningQueue, Finding<Error>>>,
     /// See [`QueueStatus::replica_shortage`].
-    replica_shortage: Option<String>,
+    replica_shortage: Option<Finding<String>>,
     /// The queue stops when this is dropped.
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
+}
+
+/// A problem of a queue that can name its topics.
+#[derive(Clone)]
+struct Finding<T> {
+    problem: T,
+    /// The topics that the queue had then.
+    topics: BTreeSet<TopicName>,
+}
+
+impl<T> Finding<T> {
+    /// Returns `None` if one of its topics has left the queue, whose viewers may not know that name.
+    fn within(self, current: &BTreeSet<TopicName>) -> Option<T> {
+        self.topics.is_subset(current).then_some(self.problem)
+    }
 }
 
 impl Owned {
@@ -87,25 +102,25 @@ impl Owned {
         }
     }
 
-    fn get(&self, name: &QueueName) -> Option<Result<RunningQueue, Error>> {
+    fn get(&self, name: &QueueName) -> Option<Result<RunningQueue, Finding<Error>>> {
         let slots = self.slots.lock();
         let slot = slots.get(name).filter(|slot| slot.stop.is_some())?;
         slot.queue.clone()
     }
 
-    fn set(&self, name: &QueueName, queue: Option<Result<RunningQueue, Error>>) {
+    fn set(&self, name: &QueueName, queue: Option<Result<RunningQueue, Finding<Error>>>) {
         if let Some(slot) = self.slots.lock().get_mut(name) {
             slot.queue = queue;
         }
         self.changes.send_replace(());
     }
 
-    fn replica_shortage(&self, name: &QueueName) -> Option<String> {
+    fn replica_shortage(&self, name: &QueueName) -> Option<Finding<String>> {
         self.slots.lock().get(name)?.replica_shortage.clone()
     }
 
     /// Returns the queues that run, or why they could not be opened.
-    fn queues(&self, only: Option<&QueueName>) -> Vec<(QueueName, Result<Queue, Error>)> {
+    fn queues(&self, only: Option<&QueueName>) -> Vec<(QueueName, Result<Queue, Finding<Error>>)> {
         let slots = self.slots.lock();
         let asked = slots
             .iter()
@@ -137,10 +152,15 @@ impl ClusterQueues {
     pub(super) fn running(&self, name: &QueueName) -> Option<Result<RunningQueue, Error>> {
         let running = match self.0.owned.get(name)? {
             Ok(running) => running,
-            Err(error) => return Some(Err(error)),
+            Err(failure) => return failure.within(&self.topics_of(name)).map(Err),
         };
         let is_current = running.revision >= self.lookup(name)?.revision;
         (is_current && running.queue.is_open()).then_some(Ok(running))
+    }
+
+    fn topics_of(&self, name: &QueueName) -> BTreeSet<TopicName> {
+        let known = self.lookup(name);
+        known.map(|it| it.spec.topics.clone()).unwrap_or_default()
     }
 
     /// Returns a queue if it is open on this node, even if it still has an earlier configuration.
@@ -188,13 +208,23 @@ impl ClusterQueues {
                     if only.is_none() {
                         queue.refresh();
                     }
+                    let status = self.without_short_stall(queue.status());
+                    let shortage = self.0.owned.replica_shortage(&name);
                     QueueStatus {
-                        replica_shortage: self.0.owned.replica_shortage(&name),
-                        ..self.without_short_stall(queue.status())
+                        replica_shortage: shortage.and_then(|it| it.within(&status.topics)),
+                        ..status
                     }
                 }
-                Err(Error::Closed) => continue,
-                Err(error) => QueueStatus::of_error(&error),
+                Err(failure) => {
+                    let topics = self.topics_of(&name);
+                    match failure.within(&topics) {
+                        None | Some(Error::Closed) => continue,
+                        Some(error) => QueueStatus {
+                            topics,
+                            ..QueueStatus::of_error(&error)
+                        },
+                    }
+                }
             };
             statuses.insert(name, status);
         }
@@ -289,9 +319,10 @@ impl ClusterQueues {
                     OPEN_BACKOFF.delay(failures)
                 })
                 .await;
-                self.open(&name, &peers, &storages).await
+                let topics = self.topics_of(&name);
+                (topics, self.open(&name, &peers, &storages).await)
             };
-            let opened = tokio::select! {
+            let (topics, opened) = tokio::select! {
                 _ = &mut stopped => return,
                 opened = opening => opened,
             };
@@ -330,7 +361,11 @@ impl ClusterQueues {
                     if failures.is_power_of_two() && error != Error::Closed {
                         tracing::warn!(%error, failures, "cannot open a queue");
                     }
-                    owned.set(&name, Some(Err(error)));
+                    let failure = Finding {
+                        problem: error,
+                        topics,
+                    };
+                    owned.set(&name, Some(Err(failure)));
                 }
             }
         }
@@ -359,7 +394,10 @@ impl ClusterQueues {
                 && let Ok(shortage) = storage.replica_shortage(&known.spec).await
                 && let Some(slot) = self.0.owned.slots.lock().get_mut(name)
             {
-                slot.replica_shortage = shortage;
+                slot.replica_shortage = shortage.map(|problem| Finding {
+                    problem,
+                    topics: known.spec.topics.clone(),
+                });
             }
             sleep(self.0.lag_interval).await;
         }

@@ -142,7 +142,9 @@ impl Inner {
             if shared.dead_letter_error() != Some(reason.as_str()) {
                 tracing::warn!(error = reason, "cannot write a dead letter yet");
             }
-            shared.failed_dead_letters = Some(FailedDeadLetters { ids, reason });
+            if !shared.is_late_error(&reason) {
+                shared.failed_dead_letters = Some(FailedDeadLetters { ids, reason });
+            }
         }
         sleep(ERROR_PAUSE).await;
         Ok(())

@@ -33,6 +33,17 @@ pub(super) fn subject_of(event: &Event) -> Subject<'_> {
     }
 }
 
+/// Returns whether the `detail` of a queue's event names topics that its `topics` leave out. 0.6.0 has
+/// recorded such events, and the nodes pass them on through a rolling upgrade.
+pub(super) fn names_unlisted_topics(event: &Event) -> bool {
+    use EventKind::*;
+    let always_names_one = matches!(
+        event.kind,
+        QueueCreated | MessageRun | MessageTakenBack | MessageRejected
+    );
+    event.topics.is_empty() && (always_names_one || event.detail.contains(", at "))
+}
+
 /// Returns whether alerts of this kind speak only of their session, group or queue.
 pub(super) fn is_for_teams(kind: AlertKind) -> bool {
     use AlertKind::*;

@@ -596,6 +596,7 @@ impl Scope {
             }
             // Kafka can no longer say whether a user could see a deleted group.
             Subject::Group => team.kafka_user().is_none(),
+            Subject::Queue(_) if !is_own && kinds::names_unlisted_topics(event) => false,
             Subject::Queue(name) => {
                 self.sees_queue(name).await?
                     && (is_own || self.sees_topics_in_queue(name, &event.topics).await?)

@@ -57,6 +57,8 @@ pub struct SessionStatus {
     pub reaches_kafka: bool,
     /// The error from Kafka that keeps it from joining its group or from reading.
     pub kafka_error: Option<String>,
+    /// The topics that this error names.
+    pub topics_in_error: Vec<TopicName>,
     pub partitions: Vec<PartitionStatus>,
     pub left_out: LeftOutTopics,
     /// Topics that the group's leader has assigned to it without a subscription. It does not read them.

@@ -154,6 +154,7 @@ impl Reporter {
             idle_time: activity.idle_time,
             reaches_kafka: !member.are_brokers_down(),
             kafka_error: member.kafka_error().map(ToString::to_string),
+            topics_in_error: member.topics_in_error(),
             partitions: partitions.collect(),
             left_out: self.left_out(setup, member),
             unsubscribed,

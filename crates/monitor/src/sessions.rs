@@ -10,7 +10,9 @@ use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_api_types::admin::{ClientRequests, LiveSession, SessionPartition};
 use sluice_kafka::LogPosition;
 use sluice_raft::Session;
-use sluice_types::{AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicPartition};
+use sluice_types::{
+    AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicName, TopicPartition,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::diagnosis::{PATIENCE, Symptoms, diagnose};
@@ -27,6 +29,9 @@ pub struct SessionDetail {
     pub live: LiveSession,
     pub partitions: Vec<SessionPartition>,
     pub requests: Vec<ClientRequests>,
+    /// The topics that its diagnosis names. The session may have others by the time that it is shown.
+    #[serde(default)]
+    pub named_topics: BTreeSet<TopicName>,
 }
 
 /// Since when a session has been as it is.
@@ -51,14 +56,13 @@ pub(crate) struct Tracked {
 
 impl Monitor {
     /// Returns the state of all sessions that run on this node.
-    pub fn live_sessions(&self) -> Vec<(ConsumerId, LiveSession)> {
+    pub fn session_details(&self) -> impl Iterator<Item = (ConsumerId, SessionDetail)> {
         self.own_log_ends.refresh();
         let statuses = self.parts.sessions.statuses().into_iter();
-        let live = statuses.filter_map(|(id, status)| {
-            let live = self.describe(&*self.registry().lookup(&id)?, &status).live;
-            Some((id, live))
-        });
-        live.collect()
+        statuses.filter_map(move |(id, status)| {
+            let detail = self.describe(&*self.registry().lookup(&id)?, &status);
+            Some((id, detail))
+        })
     }
 
     /// Returns the state of a session, if it runs on this node.
@@ -91,6 +95,9 @@ impl Monitor {
         let reader = Reader::Session(session.id.clone());
         // Until it has rejoined, it holds partitions of former topics, which its viewers may not know.
         let topics = BTreeSet::from_iter(needed_rights(&session.spec, &session.mode).read);
+        if !status.topics_in_error.iter().all(|it| topics.contains(it)) {
+            seen.kafka_error = Some("it cannot read a topic that it no longer has");
+        }
         let held = status.partitions.iter();
         let held = held.filter(|it| topics.contains(&it.partition.topic));
         for it in held.clone() {
@@ -159,7 +166,13 @@ impl Monitor {
             last_error: requests.iter().find(|it| it.error.is_some()).cloned(),
             diagnosis: diagnose(&seen),
         };
+        let is_named = |topic: &&TopicName| {
+            let diagnosis = live.diagnosis.as_ref();
+            diagnosis.is_some_and(|it| it.detail.contains(topic.as_str()))
+        };
+        let named_topics = topics.iter().copied().filter(is_named).cloned().collect();
         SessionDetail {
+            named_topics,
             live,
             partitions,
             requests,

@@ -1,7 +1,7 @@
 //! Lists the sessions of the cluster, and describes or ends one.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Deserialize;
 use sluice_api_types::admin::{
@@ -43,6 +43,9 @@ operation! {
 pub(super) struct NodeSessions {
     reaches_kafka: bool,
     sessions: Vec<(ConsumerId, LiveSession)>,
+    /// The [`SessionDetail::named_topics`] of the sessions that have any.
+    #[serde(default)]
+    named_topics: Vec<(ConsumerId, BTreeSet<TopicName>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,9 +58,18 @@ impl PeerCall for SessionsQuery {
 }
 
 pub(super) fn live_sessions(state: &AppState, _: &SessionsQuery) -> NodeSessions {
+    let mut sessions = Vec::new();
+    let mut named_topics = Vec::new();
+    for (id, detail) in state.monitor.session_details() {
+        if !detail.named_topics.is_empty() {
+            named_topics.push((id.clone(), detail.named_topics));
+        }
+        sessions.push((id, detail.live));
+    }
     NodeSessions {
         reaches_kafka: state.monitor.reaches_kafka(),
-        sessions: state.monitor.live_sessions(),
+        sessions,
+        named_topics,
     }
 }
 
@@ -113,8 +125,15 @@ fn listed(session: &Session, live: Option<LiveSession>) -> ListedConsumer {
 #[derive(Default)]
 struct ClusterSessions {
     by_node: HashMap<NodeName, HashMap<ConsumerId, LiveSession>>,
+    named_topics: HashMap<ConsumerId, BTreeSet<TopicName>>,
     silent_nodes: Vec<NodeName>,
     nodes_without_kafka: Vec<NodeName>,
+}
+
+/// Returns whether a session has all topics that its diagnosis names. The caller was checked only for
+/// those that it has, and the diagnosis can be older or newer.
+fn has_topics(session: &Session, named: &BTreeSet<TopicName>) -> bool {
+    named.is_subset(&RecentSession::of(session).reading.topics)
 }
 
 async fn cluster_sessions(request: &RequestContext) -> ClusterSessions {
@@ -126,6 +145,9 @@ async fn cluster_sessions(request: &RequestContext) -> ClusterSessions {
     for (node, response) in responses {
         if !response.reaches_kafka {
             reported.nodes_without_kafka.push(node.clone());
+        }
+        for (id, topics) in response.named_topics {
+            reported.named_topics.entry(id).or_default().extend(topics);
         }
         let sessions = HashMap::from_iter(response.sessions);
         reported.by_node.insert(node, sessions);
@@ -146,6 +168,8 @@ async fn list(
     for session in &sessions {
         let live = reported.by_node.get(&session.owner.name);
         let live = live.and_then(|of_node| of_node.get(&session.id));
+        let named = reported.named_topics.get(&session.id);
+        let live = live.filter(|_| named.is_none_or(|named| has_topics(session, named)));
         if selects(&query, session, live) {
             if let Some(cause) = cause_of(live) {
                 *causes.entry(cause).or_default() += 1;
@@ -233,6 +257,10 @@ async fn inspect(
     let step = RequestStep::AskNodesBriefly;
     let asking = request.ask_nodes(owner.as_slice(), &query, session_detail, step);
     let detail = asking.await.pop().and_then(|(_, response)| response?);
+    let detail = detail.filter(|detail| {
+        let session = session.as_ref();
+        session.is_some_and(|session| has_topics(session, &detail.named_topics))
+    });
     let (live, mut partitions, requests) = match detail {
         Some(detail) => (Some(detail.live), detail.partitions, detail.requests),
         None => Default::default(),

@@ -125,6 +125,11 @@ impl<U> GroupMember<U> {
     /// Continues with these topics, whose numbers are in the metadata. Reading of other topics stops at
     /// once. The caller must subscribe the Kafka consumer, so that the group rebalances.
     pub fn change_topics(&mut self, topics: &[TopicName], seq: SeekSeq) {
+        // Those who see the member from now on may not know a former topic. An error that lasts is
+        // noted again.
+        if !self.topics_in_error().iter().all(|it| topics.contains(it)) {
+            self.kafka_error = None;
+        }
         self.metadata.seek_seq = seq;
         self.state.apply_seek(&Offsets::new(), seq);
         let numbers = self.metadata.known_topics.numbers(topics);

@@ -24,6 +24,17 @@ impl<U> GroupMember<U> {
         self.kafka_error.as_ref()
     }
 
+    /// Returns those of the member's topics that its error names.
+    pub fn topics_in_error(&self) -> Vec<TopicName> {
+        let Some(error) = &self.kafka_error else {
+            return Vec::new();
+        };
+        let text = error.to_string();
+        let topics = self.state.topic_names();
+        let named = topics.filter(|topic| text.contains(topic.as_str()));
+        named.cloned().collect()
+    }
+
     /// Returns whether it is worth waiting for the member to join, so that it can leave its group.
     pub fn may_join(&self) -> bool {
         self.kafka_error.is_none()

@@ -13,7 +13,7 @@ use crate::problem::{Applied, Problem};
 use crate::{Call, Payload, TimeLimit};
 
 /// The arguments of a call that only one node can serve: the owner of its [`Recipient`].
-/// [`route`](crate::route()) has it run there.
+/// [`send`](crate::LocalNode::send) has it run there.
 ///
 /// Arguments and output travel as JSON, and the two nodes can run different releases. Read "Change a
 /// message" in `docs/internals/architecture.md` before you change them, or a type in them.

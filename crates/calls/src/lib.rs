@@ -38,5 +38,6 @@ pub use call::{Addressed, Effect, Here, NodeOf, OwnerCall, Recipient, ServedCall
 pub use context::{AttachedRecords, Call};
 pub use node::LocalNode;
 pub use payload::{AckOnDelivery, Payload};
+#[cfg(feature = "test-util")]
 pub use route::route;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};

@@ -13,7 +13,8 @@ use crate::memory::RequestMemory;
 use crate::overload::Windows;
 use crate::peer::{ForwardMetrics, OpenCalls, PeerClient, PeerResolver, credentials};
 use crate::problem::{Code, Problem};
-use crate::{Admitted, Call, Recipient, ServedCall, route};
+use crate::route::route;
+use crate::{Admitted, Call, Recipient, ServedCall};
 
 /// The largest body of a produce request whose caller may write to no topic. The request is refused
 /// anyway, but the error names the topic, which can be in the body.
@@ -63,11 +64,11 @@ impl LocalNode {
         })
     }
 
-    /// [Routes](route()) an admitted call, on its entry node or on its owner, and tells the monitor
+    /// Routes an admitted call, on its entry node or on its owner, and tells the monitor
     /// what a session of this node has responded.
     ///
     /// # Errors
-    /// Those of [`route`](route()).
+    /// That of the last attempt, also from another node, as `route.rs` explains.
     pub async fn send<C: ServedCall>(
         &self,
         call: &mut Call<'_>,

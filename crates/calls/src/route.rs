@@ -49,12 +49,14 @@ use crate::problem::{
 };
 use crate::{Addressed, Call, Effect, Here, NodeOf, OwnerCall, Recipient};
 
-/// Serves a call on the node that has its recipient. It is public for the simulation of a cluster,
-/// whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use [`send`](crate::LocalNode::send).
+/// Serves a call on the node that has its recipient. Only the feature `test-util` exports it, for the
+/// simulation of a cluster, whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use
+/// [`send`](crate::LocalNode::send).
 ///
 /// # Errors
 /// That of the last attempt, also from another node. But if this attempt has not applied the call,
 /// and an earlier one may have, the outcome is unknown.
+#[allow(unreachable_pub, reason = "only a feature exports it")]
 pub async fn route<C: OwnerCall>(
     ownership: &Ownership<impl SessionHost>,
     peers: &impl Forward,

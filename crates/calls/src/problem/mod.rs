@@ -43,7 +43,7 @@ pub struct Problem {
     pub retry_after: Option<Duration>,
     /// Whether it comes from another node, which has logged it.
     pub is_logged: bool,
-    /// Set if another attempt may find the recipient elsewhere. [`route`](crate::route()) acts on it.
+    /// Set if another attempt may find the recipient elsewhere. `route.rs` acts on it.
     pub relocation: Option<Relocation>,
 }
 

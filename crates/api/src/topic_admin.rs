@@ -239,7 +239,7 @@ impl<'a> TopicAdmin<'a> {
             return Ok(());
         }
         let owner = ConfigOwner::Topic(self.topic.clone());
-        let configs = self.admin.configs(&owner).await?;
+        let configs = self.admin.configs_to_alter(&owner).await?;
         for (name, wanted) in changes {
             let previous = previous_value(&configs, name);
             self.check(|bounds| bounds.check_config(name, previous, wanted.as_deref()))?;

@@ -166,6 +166,17 @@ impl Admin<'_> {
         }
     }
 
+    /// Returns the refusal for a user that lacks an ACL, such as `Read on the group billing`.
+    pub async fn missing_acl(&self, acl: &str) -> Error {
+        match self.kafka.accounts.get(&self.identity).await {
+            Ok(account) => {
+                let reason = format!("{} lacks the ACL {acl}", account.cluster().user());
+                Error::AccessDenied(reason)
+            }
+            Err(error) => error,
+        }
+    }
+
     fn require_real_broker(&self, what: &'static str) -> Result<(), Error> {
         if self.kafka.config.has_embedded_broker {
             Err(Error::Unsupported(what))

@@ -110,14 +110,14 @@ async fn known_topics(
     topics.retain(|topic| scope.may_ask_kafka_about(topic));
     if !topics.is_empty() {
         // A topic of a recent session may have been deleted.
-        let existing = admin.partitions(topics.into_iter().collect()).await;
-        let existing = existing.map_err(|error| match error {
+        let existing = match admin.partitions(topics.into_iter().collect()).await {
             // Kafka's refusal would name a topic that neither the request nor Kafka has named.
-            sluice_kafka::Error::AccessDenied(_) => sluice_kafka::Error::AccessDenied(format!(
-                "the user lacks the ACL Describe on a topic of the group {group}"
-            )),
-            error => error,
-        })?;
+            Err(sluice_kafka::Error::AccessDenied(_)) => {
+                let acl = format!("Describe on a topic of the group {group}");
+                return Err(admin.missing_acl(&acl).await.into());
+            }
+            existing => existing?,
+        };
         topics = existing.into_keys().collect();
     }
     if topics.is_empty() {

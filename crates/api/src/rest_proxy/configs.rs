@@ -324,7 +324,7 @@ pub(super) async fn alter_brokers(
     );
     let first_broker = cluster.metadata.brokers.first().map(|it| it.id);
     if let Some(id) = broker.or(first_broker) {
-        let listed = admin.configs(&ConfigOwner::Broker(id)).await?;
+        let listed = admin.configs_to_alter(&ConfigOwner::Broker(id)).await?;
         // Kafka lists the settings of a listener only if they are set.
         let names = names
             .into_iter()

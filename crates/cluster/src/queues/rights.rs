@@ -196,10 +196,13 @@ impl ClusterQueues {
             QueueAccess::View => AclOperation::Describe,
             QueueAccess::Work | QueueAccess::Manage => AclOperation::Read,
         };
-        let admin = self.admin_for(caller, deadline);
-        refusal(admin.as_ref(), name, spec, operation)
-            .await?
-            .map_or(Ok(()), denied)
+        let Some(admin) = self.admin_for(caller, deadline) else {
+            return Ok(());
+        };
+        match refusal(Some(&admin), name, spec, operation).await? {
+            Some(acl) => Err(admin.missing_acl(&acl).await.into()),
+            None => Ok(()),
+        }
     }
 
     /// Does the same for [`QueueAccess::Work`], but asks Kafka only every few seconds.
@@ -272,9 +275,8 @@ impl ClusterQueues {
         };
         let acls = admin.topic_acls(&[dead_letter_topic]).await?[0];
         if !acls.allows(AclOperation::Write) {
-            return denied(format!(
-                "write to the dead-letter topic {dead_letter_topic}"
-            ));
+            let acl = format!("Write on the topic {dead_letter_topic}");
+            return Err(admin.missing_acl(&acl).await.into());
         }
         let settings = TopicSettings {
             is_validate_only: true,
@@ -284,9 +286,6 @@ impl ClusterQueues {
             && let Err(error) = admin.create_topic(dead_letter_topic, settings).await
         {
             match error {
-                KafkaError::AccessDenied(_) => {
-                    return denied(format!("create the dead-letter topic {dead_letter_topic}"));
-                }
                 KafkaError::TopicExists(_) | KafkaError::TopicRefused(_) => {}
                 error => return Err(error.into()),
             }
@@ -295,11 +294,7 @@ impl ClusterQueues {
     }
 }
 
-fn denied(what: String) -> Result<(), Error> {
-    Err(KafkaError::AccessDenied(format!("the user may not {what}")).into())
-}
-
-/// Returns what a Kafka user may not do, if it needs `Describe` or `Read` on the queue's group and
+/// Returns the ACL that a Kafka user lacks, if it needs `Describe` or `Read` on the queue's group and
 /// topics. No text names a topic that the user may not describe: the request need not have named it.
 async fn refusal(
     admin: Option<&Admin<'_>>,
@@ -311,10 +306,10 @@ async fn refusal(
         return Ok(None);
     };
     if !admin.may_describe_group(name.as_str()).await? {
-        return Ok(Some(format!("describe the group {name}")));
+        return Ok(Some(format!("{operation:?} on the group {name}")));
     }
     if operation == AclOperation::Read && !admin.may_read_group(name.as_str()).await? {
-        return Ok(Some(format!("read in the group {name}")));
+        return Ok(Some(format!("Read on the group {name}")));
     }
     let topics = Vec::from_iter(&spec.topics);
     let refused = admin
@@ -325,9 +320,9 @@ async fn refusal(
         .find(|it| !it.0.allows(operation));
     Ok(refused.map(|(acls, topic)| {
         if acls.allows(AclOperation::Describe) {
-            format!("read the topic {topic}")
+            format!("Read on the topic {topic}")
         } else {
-            format!("describe all topics of the queue {name}")
+            format!("{operation:?} on a topic of the queue {name}")
         }
     }))
 }

@@ -92,6 +92,23 @@ impl Admin<'_> {
     /// If the topic does not exist, Kafka refuses the request or does not respond in time, or the
     /// broker is the embedded one.
     pub async fn configs(&self, owner: &ConfigOwner) -> Result<Configs, Error> {
+        self.configs_for(owner, AclOperation::DescribeConfigs).await
+    }
+
+    /// Returns the settings before a change. A refusal names `AlterConfigs`, which includes
+    /// `DescribeConfigs`.
+    ///
+    /// # Errors
+    /// Those of [`configs`](Self::configs).
+    pub async fn configs_to_alter(&self, owner: &ConfigOwner) -> Result<Configs, Error> {
+        self.configs_for(owner, AclOperation::AlterConfigs).await
+    }
+
+    async fn configs_for(
+        &self,
+        owner: &ConfigOwner,
+        operation: AclOperation,
+    ) -> Result<Configs, Error> {
         self.require_real_broker("describe settings")?;
         let resource = match owner {
             ConfigOwner::Topic(topic) => NamedResource::topic(topic),
@@ -109,7 +126,7 @@ impl Admin<'_> {
             }
             (Ok(configs), _) => Ok(configs),
             (Err(code), _) => {
-                let needed = owner.needed_acl(AclOperation::DescribeConfigs);
+                let needed = owner.needed_acl(operation);
                 Err(self.error(code, needed).await)
             }
         }

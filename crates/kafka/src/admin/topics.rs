@@ -8,9 +8,8 @@ use sluice_types::{Offsets, Partition, PartitionMap, TopicName, TopicPartition};
 use super::changes::{METADATA_DELAY, check_texts, topic_change_error};
 use super::{AclOperation, Admin, MetadataScope, PartitionMetadata};
 use crate::Error;
-use crate::client::NeededAcl;
 use crate::client::ffi::{self, Request, Response};
-use crate::client::{code_to_error, offset_list};
+use crate::client::{NeededAcl, offset_list};
 
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 
@@ -106,6 +105,7 @@ impl Admin<'_> {
             let no_leader = || Error::KafkaUnavailable(format!("{at} has no leader"));
             ends.insert(&at, watermarks.remove(&at).ok_or_else(no_leader)??);
         }
+        let needed = NeededAcl::topic(AclOperation::Delete, topic);
         self.run(move |cluster, deadline| {
             let wait = deadline.remaining();
             let deleted = ffi::delete_records(cluster.native(), &offset_list(&ends)?, wait);
@@ -113,7 +113,7 @@ impl Admin<'_> {
                 Code::PolicyViolation => Error::TopicRefused(
                     "records can be deleted only if cleanup.policy includes delete".to_owned(),
                 ),
-                Code::TopicAuthorizationFailed => code_to_error(code),
+                Code::TopicAuthorizationFailed => cluster.user().error(code, [needed]),
                 // Each leader deletes on its own, so others may have succeeded.
                 _ => Error::OutcomeUnknown(format!("kafka did not confirm all deletions: {code}")),
             })

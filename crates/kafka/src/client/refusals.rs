@@ -10,7 +10,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::TopicName;
 
 use super::code_to_error;
-use super::oauth::has_user_token;
+use super::oauth::{has_user_token, subject_of_user_token};
 use crate::{AclOperation, Error};
 
 const MAX_NAMED_TOPICS: usize = 5;
@@ -71,7 +71,7 @@ impl fmt::Display for NeededAcl {
 }
 
 /// The Kafka user of a client, as the subject of a sentence. Only the brokers know which principal a
-/// token or a certificate stands for.
+/// token or a certificate stands for, so a token is named by its subject or its OAuth client.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientUser(Arc<str>);
 
@@ -87,9 +87,15 @@ impl ClientUser {
         Self(match (protocol.as_str(), username) {
             ("plaintext", _) => "the user ANONYMOUS".into(),
             ("ssl", _) => "the user of Sluice's certificate".into(),
-            _ if has_user_token(settings) => "the user of the client's token".into(),
+            _ if has_user_token(settings) => match subject_of_user_token(settings) {
+                Some(subject) => format!("the user of the token for {subject:.200}").into(),
+                None => "the user of the client's token".into(),
+            },
             (_, Some(name)) => format!("the user {name}").into(),
-            (_, None) => "the user of Sluice's token".into(),
+            (_, None) => match settings.get("sasl.oauthbearer.client.id") {
+                Some(id) => format!("the user of Sluice's OAuth client {id}").into(),
+                None => "the user of Sluice's token".into(),
+            },
         })
     }
 
@@ -114,7 +120,24 @@ impl fmt::Display for ClientUser {
 
 #[cfg(test)]
 mod tests {
+    use sluice_types::{Clock, SystemClock};
+
     use super::*;
+    use crate::client::oauth::set_user_token;
+
+    #[test]
+    fn the_user_of_a_token_is_named_by_its_subject() {
+        let user = |token: &str| {
+            let mut settings = ClientConfig::new();
+            settings.set("security.protocol", "SASL_SSL");
+            set_user_token(&mut settings, token, SystemClock.now());
+            ClientUser::of(&settings).to_string()
+        };
+        // The second part is `{"sub":"ann"}`.
+        let jwt = "e30.eyJzdWIiOiJhbm4ifQ.c2ln";
+        assert_eq!(user(jwt), "the user of the token for ann");
+        assert_eq!(user("opaque"), "the user of the client's token");
+    }
 
     #[test]
     fn a_refusal_names_the_acl_that_its_code_means_and_only_a_few_topics() {

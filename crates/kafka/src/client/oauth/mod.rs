@@ -24,4 +24,6 @@ pub(super) use request::OauthToken;
 pub(super) use settings::is_own_property;
 pub use settings::{InvalidProperty, check_login};
 pub(super) use source::{TokenFeed, TokenSource};
-pub(super) use user_token::{has_user_token, set_user_token, take_user_token};
+pub(super) use user_token::{
+    has_user_token, set_user_token, subject_of_user_token, take_user_token,
+};

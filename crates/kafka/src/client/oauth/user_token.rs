@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rdkafka::ClientConfig;
 use sluice_types::{Clock, SystemClock, Timestamp};
 use tokio::time::Instant;
@@ -23,6 +25,14 @@ pub(in crate::client) fn set_user_token(client: &mut ClientConfig, token: &str, 
 
 pub(in crate::client) fn has_user_token(client: &ClientConfig) -> bool {
     client.get(TOKEN).is_some()
+}
+
+/// Returns the claim `sub` of the user's token, if that is a JWT.
+pub(in crate::client) fn subject_of_user_token(client: &ClientConfig) -> Option<String> {
+    let payload = client.get(TOKEN)?.split('.').nth(1)?;
+    let payload = URL_SAFE_NO_PAD.decode(payload).ok()?;
+    let claims: serde_json::Value = serde_json::from_slice(&payload).ok()?;
+    Some(claims["sub"].as_str()?.to_owned())
 }
 
 /// Takes the token of [`set_user_token`] out of the properties, with those for the node's own tokens.

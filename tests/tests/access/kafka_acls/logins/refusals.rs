@@ -78,11 +78,26 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
             "Read",
         ),
         (Method::PATCH, &path, json!({"partitions": 2}), "Alter"),
+        (
+            Method::PATCH,
+            &path,
+            json!({"configs": {"retention.ms": "86400000"}}),
+            "AlterConfigs",
+        ),
         (Method::DELETE, &path, json!(null), "Delete"),
+        (
+            Method::DELETE,
+            &format!("{path}/records"),
+            json!(null),
+            "Delete",
+        ),
     ] {
         let refused = client.call(method, path, body).await;
         expect_missing(refused, &user, &on_topic(operation));
     }
+
+    let of_user = TestQueue::named(&client, &group, &[&team]);
+    expect_missing(of_user.configure(json!({})).await, &user, &on_topic("Read"));
 
     // Kafka refuses the whole producer of a user that may write to no topic, and otherwise the record.
     let elsewhere = unique("other");

@@ -165,7 +165,8 @@ async fn topics_are_created_and_deleted_only_if_that_is_allowed() {
     let node = node.start().await;
     let client = node.client();
     body["validate_only"] = true.into();
-    client.call(Method::POST, &topics, &body).await.expect(200);
+    let validated = client.call(Method::POST, &topics, &body).await.expect(200);
+    assert_eq!(validated["partitions_count"], 2);
     body["validate_only"] = Value::Null;
     assert_eq!(
         client.call(Method::POST, &topics, &body).await.expect(201)["partitions_count"],

@@ -20,7 +20,8 @@ operation! {
     ///
     /// It needs the rights for the group and to read every topic in which it has offsets. The group is
     /// then no longer listed or measured, so its alerts end. On the client port, you must also see all
-    /// sessions that it has had in the last 6 hours.
+    /// sessions that it has had in the last 6 hours. A Kafka login without a role needs only the ACL
+    /// `Delete` on the group.
     DELETE: DELETE "/api/groups/{group}" => serve_here(delete),
     effect: Delete,
     audit: DeleteGroup,
@@ -64,13 +65,15 @@ async fn delete(
         let detail = format!("There is no consumer group {id}.");
         return Err(Problem::new(Code::GroupNotFound, detail));
     }
-    if !scope.sees_whole_group(&id) {
+    // Such a login could delete the group with Kafka's own tool, whatever its topics are.
+    let checks_topics = !request.caller().is_left_to_acls();
+    if checks_topics && !scope.sees_whole_group(&id) {
         let detail = "The group has recently had a session that you may not see. Only a principal that sees all its sessions can delete it.";
         return Err(Problem::new(Code::AccessDenied, detail));
     }
-    if let Some(remembered) = &remembered {
+    if checks_topics && let Some(remembered) = &remembered {
         let topics = Vec::from_iter(remembered.partitions.topics().keys());
-        // As in Kafka, `Describe` is enough for a Kafka user.
+        // The rules must allow reading. For the Kafka user, `Describe` is enough.
         let reads_all = topics
             .iter()
             .all(|topic| request.caller().can_read(topic, TopicAcl::LeftToKafka));
@@ -83,7 +86,9 @@ async fn delete(
         admin.require_group_acl(&id, GroupAcl::Delete).await?;
     }
     if !described.is_empty() {
-        require_all_topics(request, &id).await?;
+        if checks_topics {
+            require_all_topics(request, &id).await?;
+        }
         let deleted = admin.delete_group(id.clone()).await;
         deleted.map_err(|error| match error {
             Error::GroupHasMembers => has_members(),

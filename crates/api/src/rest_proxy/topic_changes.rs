@@ -106,8 +106,24 @@ pub(super) async fn create_topic(
     } else {
         StatusCode::CREATED
     };
+    let (partitions_count, replication_factor) = requested_counts(&settings);
     let partitions = admin.create(settings).await?;
-    Ok(Reply::json(&cluster.topic(&input.topic_name, &partitions))?.with_status(status))
+    let mut described = cluster.topic(&input.topic_name, &partitions);
+    // Kafka does not describe a topic that was only validated, nor one to a user with only `Create`.
+    if partitions.is_empty() {
+        described["partitions_count"] = partitions_count.into();
+        described["replication_factor"] = replication_factor.into();
+    }
+    Ok(Reply::json(&described)?.with_status(status))
+}
+
+/// Returns the numbers of partitions and of replicas. One that is left to the brokers is 0.
+fn requested_counts(settings: &TopicSettings) -> (usize, usize) {
+    let count = |number: Option<i32>| number.and_then(|it| usize::try_from(it).ok()).unwrap_or(0);
+    match settings.assignment.first() {
+        Some(brokers) => (settings.assignment.len(), brokers.len()),
+        None => (count(settings.partitions), count(settings.replicas)),
+    }
 }
 
 pub(super) struct MorePartitions {

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{AclOperation, Config, Error};
 
-/// The beginning of the names of topics that do not exist.
+/// A part of the names of topics that do not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
 
 /// The default of `session.timeout.ms` in librdkafka.
@@ -141,7 +141,9 @@ impl KafkaConsumer {
         // librdkafka also caches that a topic does not exist, so each name works only once.
         static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
-        let unknown = format!("{NONEXISTENT_TOPIC}.{number}");
+        // A prefixed ACL for a real topic then covers the name, so that Kafka logs no denial.
+        let prefix = topics.first().map_or("", TopicName::as_str);
+        let unknown = format!("{prefix:.200}.{NONEXISTENT_TOPIC}.{number}");
         let names = topics.iter().map(TopicName::as_str);
         let names: Vec<&str> = names.chain([unknown.as_str()]).collect();
         Ok(self.consumer().subscribe(&names)?)

@@ -4,7 +4,7 @@ use std::fs;
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::kafka::AclOperation::{All, AlterConfigs, Create, Describe, Read, Write};
+use sluice_tests::kafka::AclOperation::{All, AlterConfigs, Create, Delete, Describe, Read, Write};
 use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{
     ApiResult, EventReader, TestKafka, TestNodeBuilder, TestQueue, eventually, unique,
@@ -183,6 +183,19 @@ async fn a_request_needs_no_more_acls_than_kafkas_own_tool() {
     let path = format!("/api/groups/{name}/lag?topics={name}");
     let lag = client.call(Method::GET, &path, ()).await.expect(200);
     assert_eq!(lag["lag_records"], 3);
+
+    let hidden = unique("hidden");
+    kafka.create_topic(&hidden, 1).await.unwrap();
+    kafka.commit(&name, &hidden, [(0, 0)]).await.unwrap();
+    allow(&name, &[Delete], Resource::Group(&name)).await;
+    allow(&name, &[Delete], topic).await;
+    for path in [
+        format!("/api/groups/{name}"),
+        format!("/api/topics/{name}/records"),
+        format!("/api/topics/{name}"),
+    ] {
+        client.call(Method::DELETE, &path, ()).await.expect(204);
+    }
 }
 
 #[tokio::test]

@@ -404,11 +404,11 @@ impl Inner {
     /// Shows an error in the status, and logs it unless it is the same as the last one.
     pub(crate) fn note(&self, error: Error) {
         let mut shared = self.lock();
-        if shared.is_late_error(&error.to_string()) {
-            return;
-        }
         if shared.recent_error(IDLE_TIME) != Some(&error) {
             tracing::warn!(%error, "a queue has a problem with kafka");
+        }
+        if shared.is_late_error(&error.to_string()) {
+            return;
         }
         let at = Instant::now();
         shared.kafka_error = Some(NotedError { error, at });

@@ -16,6 +16,7 @@ use super::relay::find_body;
 pub(crate) struct KeepAliveConnection {
     stream: TcpStream,
     content_type: &'static str,
+    idempotency_key: Option<u64>,
     request: Vec<u8>,
     response: Vec<u8>,
     /// Where the body of the response is.
@@ -39,6 +40,7 @@ impl KeepAliveConnection {
         Ok(Self {
             stream,
             content_type: "application/json",
+            idempotency_key: None,
             request: Vec::new(),
             response: Vec::new(),
             body: 0..0,
@@ -48,6 +50,11 @@ impl KeepAliveConnection {
     /// Sets the media type of the requests' bodies, instead of `application/json`.
     pub(crate) fn set_content_type(&mut self, content_type: &'static str) {
         self.content_type = content_type;
+    }
+
+    /// Sets the `Idempotency-Key` of the following POST requests.
+    pub(crate) fn set_idempotency_key(&mut self, key: Option<u64>) {
+        self.idempotency_key = key;
     }
 
     /// Sends a POST request with a JSON body. Returns the body of the response.
@@ -67,10 +74,12 @@ impl KeepAliveConnection {
     /// Like [`try_post`](Self::try_post), but returns an error if the connection breaks.
     pub(crate) async fn send_post(&mut self, path: &str, body: &str) -> io::Result<&[u8]> {
         self.request.clear();
+        let key = self.idempotency_key;
+        let key_header = key.map_or_else(String::new, |key| format!("idempotency-key: {key}\r\n"));
         write!(
             self.request,
             "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {}\r\n\
-             content-length: {}\r\n\r\n{body}",
+             {key_header}content-length: {}\r\n\r\n{body}",
             self.content_type,
             body.len()
         )

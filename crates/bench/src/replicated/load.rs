@@ -130,7 +130,7 @@ impl Load {
     }
 
     /// Returns the body of a request. Each record begins with `members`.
-    fn body(&self, members: &str) -> String {
+    pub(super) fn body(&self, members: &str) -> String {
         // The quotes are stored too.
         let value = "x".repeat(self.value_bytes - 2);
         let record = |_| {
@@ -143,7 +143,7 @@ impl Load {
 }
 
 /// Checks that a response has this number of offsets. That of a refused record is `null` or missing.
-fn assert_written(response: &[u8], records: usize) {
+pub(super) fn assert_written(response: &[u8], records: usize) {
     let response = String::from_utf8_lossy(response);
     let offsets = response.split(r#""offset":"#).skip(1);
     let numbers = offsets.filter(|rest| rest.trim_start().starts_with(char::is_numeric));

@@ -6,6 +6,7 @@
 //! ```
 
 mod java;
+mod keys;
 mod load;
 mod queues;
 mod reading;
@@ -50,6 +51,9 @@ pub(crate) struct Options {
     /// The number of records in each backlog of `reading`
     #[arg(long, default_value_t = 400_000)]
     records: u64,
+    /// The number of idempotency keys in `key-takeover`
+    #[arg(long, default_value_t = 1_000_000)]
+    keys: u64,
 }
 
 /// A part of the benchmark.
@@ -67,6 +71,10 @@ enum Part {
     Queues,
     /// Reads few and many partitions from a near and a far broker
     Reading,
+    /// Writes single records with and without an idempotency key
+    Keys,
+    /// Measures the memory of an idempotency key, and the pause after the keys' owner is killed
+    KeyTakeover,
 }
 
 async fn start_kafka(port: Option<u16>) -> Result<TestKafka, Error> {
@@ -128,6 +136,8 @@ pub(crate) async fn run(options: Options) -> Result<(), Error> {
             Part::Transactions => writes::transactions(&kafka, comparison, seconds).await?,
             Part::Queues => queues::run(&kafka, comparison, options.seconds).await?,
             Part::Reading => reading::run(&kafka, comparison, options.records).await?,
+            Part::Keys => keys::rates(&kafka, comparison, seconds).await?,
+            Part::KeyTakeover => keys::takeover(&kafka, comparison, options.keys).await?,
         }
     }
     println!("{}", comparison.table());

@@ -77,6 +77,15 @@ impl Comparison {
         self.rows.push(row);
     }
 
+    /// Adds a case that was measured once, and only for this tree.
+    pub(super) fn add_figure(&mut self, case: &str, figure: f64) {
+        eprintln!("{case}: {figure:.1}");
+        let mut row = vec![case.to_owned(), format!("{figure:.0}")];
+        // Each other side has two cells.
+        row.resize(2 * self.columns.len(), String::new());
+        self.rows.push(row);
+    }
+
     pub(super) fn table(self) -> Table {
         let mut headings = vec!["case".to_owned(), self.columns[0].heading.to_owned()];
         for other in &self.columns[1..] {

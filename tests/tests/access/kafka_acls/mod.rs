@@ -34,7 +34,7 @@ pub(crate) async fn kafka() -> &'static TestKafka {
         .await
 }
 
-fn kafka_with_scram() -> TestKafkaBuilder {
+pub(crate) fn kafka_with_scram() -> TestKafkaBuilder {
     TestKafka::builder()
         .sasl()
         .property("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")

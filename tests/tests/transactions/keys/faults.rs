@@ -1,6 +1,6 @@
 //! Many clients with random timeouts repeat each request at random nodes, while nodes, brokers and
-//! links fail. `SLUICE_FAULT_MINUTES` and `SLUICE_TEST_SEED` work as for the other tests with random
-//! faults.
+//! links fail. They use a Kafka login. `SLUICE_FAULT_MINUTES` and `SLUICE_TEST_SEED` work as for the
+//! other tests with random faults, and even the shortest run has each fault once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,13 +8,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::Value;
+use sluice_tests::kafka::AclOperation::{Read, Write};
+use sluice_tests::kafka::Resource;
 use sluice_tests::{SeededRng, TestCluster, TestKafka, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{key_bytes, write};
+use crate::access::kafka_acls::kafka_with_scram;
+use crate::access::kafka_acls::logins::{add_user, cluster_builder, login};
 use crate::failover::fault_duration;
 
 const TOPIC: &str = "orders";
+const USER: &str = "shop";
 const CLIENTS: usize = 30;
 /// How long the clients may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -36,7 +41,7 @@ impl Shop<'_> {
 
     /// Sends new orders, and now and then one that has been confirmed.
     async fn run_client(&self) {
-        let clients = [0, 1, 2].map(|node| self.cluster.client(node));
+        let clients = [0, 1, 2].map(|node| login(&self.cluster.client(node), USER));
         while !self.is_closing.get() {
             let next = self.next_number.get();
             let number = match self.random(5) {
@@ -93,11 +98,26 @@ impl Shop<'_> {
         self.wait_for_progress().await;
         cluster.network().heal();
 
+        // The owner still reaches Kafka and its clients.
+        let node = self.owner().await;
+        cluster.network().isolate(node);
+        self.wait_for_progress().await;
+        cluster.network().heal();
+
+        let broker = &kafka.brokers()[self.random(3) as usize];
+        broker.freeze();
+        self.wait_for_progress().await;
+        broker.unfreeze();
+        kafka.wait_until_serving().await.unwrap();
+        // Otherwise the next fault could leave a partition with too few replicas.
+        kafka.wait_until_in_sync(broker).await;
+
         let broker = &kafka.brokers()[self.random(3) as usize];
         broker.kill();
         self.wait_for_progress().await;
         broker.restart().await.unwrap();
         kafka.wait_until_serving().await.unwrap();
+        kafka.wait_until_in_sync(broker).await;
 
         join_all((0..3).map(|node| cluster.kill(node))).await;
         join_all((0..3).map(|node| cluster.restart(node))).await;
@@ -105,13 +125,27 @@ impl Shop<'_> {
     }
 }
 
+/// Creates the clients' Kafka user, with only the ACLs that a writer needs.
+async fn add_shop_user(kafka: &TestKafka) {
+    add_user(kafka, USER).await;
+    for (operation, resource) in [
+        (Write, Resource::Topic(TOPIC)),
+        (Write, Resource::TransactionalIdsWithPrefix("sluice")),
+        (Read, Resource::GroupsWithPrefix("sluice:writer:")),
+        (Read, Resource::Topic("__sluice-writers")),
+    ] {
+        kafka.allow(USER, &[operation], resource).await.unwrap();
+    }
+}
+
 #[tokio::test]
 #[ignore = "takes five minutes: make soak"]
 async fn soak_each_key_is_stored_once_where_its_responses_say() {
-    let kafka = TestKafka::builder().brokers(3).separate_controller();
+    let kafka = kafka_with_scram().brokers(3).separate_controller();
     let kafka = kafka.start().await;
     kafka.create_topic(TOPIC, 6).await.unwrap();
-    let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
+    add_shop_user(&kafka).await;
+    let cluster = cluster_builder(&kafka).await.start().await;
     let shop = Shop {
         cluster: &cluster,
         rng: RefCell::new(SeededRng::from_env()),

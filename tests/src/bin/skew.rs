@@ -1,5 +1,6 @@
 //! Upgrades a cluster from one version of Sluice to another, as `docs/operate/install.md` says,
-//! while sessions, a queue and a writer work under access rules. No record and no job may be lost.
+//! while sessions, a queue, a writer and a client with idempotency keys work under access rules. No
+//! record and no job may be lost.
 //!
 //! The nodes run the binary that `SLUICE_TEST_NODE` names. This is a link that points to one
 //! version after another, so each node changes its version when it restarts.
@@ -15,15 +16,19 @@ use std::time::Duration;
 
 use clap::Parser;
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use sluice_tests::run_dir::RunDir;
 use sluice_tests::{
     AllowedErrors, EntryNodes, QueueWorkload, SeededRng, TestCluster, TestKafka, Traffic,
     eventually, unique,
 };
+use tokio::time::MissedTickBehavior;
 
 /// The time that a node has to end, or to vote again.
 const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The time for a request with a key, which can wait from the end of the rollback until the next upgrade.
+const KEY_DEADLINE: Duration = Duration::from_secs(300);
 
 const WORKERS: usize = 4;
 
@@ -70,6 +75,7 @@ async fn main() -> io::Result<()> {
     println!("three nodes run the old version");
 
     let is_done = Cell::new(false);
+    let confirmed_keys = Cell::new(0);
     let restarting = async {
         for (version, binary, variables) in [
             ("the new version, held back", &arguments.new, &*held_back),
@@ -81,13 +87,22 @@ async fn main() -> io::Result<()> {
             for node in 0..cluster.nodes().len() {
                 queue.during_outage(restart(cluster, node, &traffic)).await;
                 println!("node {node} runs {version}");
+                let is_rolled_back = *binary == arguments.old && node + 1 == cluster.nodes().len();
+                if !is_rolled_back {
+                    wait_for_new_key(&confirmed_keys).await;
+                }
             }
         }
         is_done.set(true);
         io::Result::Ok(())
     };
     let writing = async { Ok(write_in_sequence(&entry_nodes, kafka, &is_done).await) };
-    let ((), transactions) = tokio::try_join!(restarting, writing)?;
+    let repeating = async {
+        write_with_keys(&entry_nodes, kafka, &confirmed_keys, &is_done).await;
+        io::Result::Ok(())
+    };
+    let ((), transactions, ()) = tokio::try_join!(restarting, writing, repeating)?;
+    println!("each of {} keys is stored once", confirmed_keys.get());
     println!("each of {transactions} transactions is stored once");
     traffic.finish(cluster, kafka, &AllowedErrors::none()).await;
     println!("no request of a session has failed, and no record was lost or repeated");
@@ -148,6 +163,77 @@ async fn write_in_sequence(
     let expected: Vec<String> = (1..=sequence).map(|it| it.to_string()).collect();
     assert_eq!(stored, expected);
     sequence
+}
+
+/// Writes records with idempotency keys until `is_done`, and checks that each is stored once, where
+/// its responses say. Repeats each request at once, and again later, when other versions may run.
+async fn write_with_keys(
+    entry_nodes: &EntryNodes,
+    kafka: &TestKafka,
+    confirmed_keys: &Cell<usize>,
+    is_done: &Cell<bool>,
+) {
+    let topic = unique("orders");
+    let created = kafka.create_topic(&topic, 1).await;
+    created.expect("Kafka creates the topic");
+    let mut offsets = Vec::new();
+    let mut pace = tokio::time::interval(Duration::from_millis(200));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !is_done.get() {
+        pace.tick().await;
+        let number = offsets.len();
+        offsets.push(write_with_key(entry_nodes, &topic, number).await);
+        confirmed_keys.set(offsets.len());
+        for repeated in [number, number / 2] {
+            let offset = write_with_key(entry_nodes, &topic, repeated).await;
+            assert_eq!(offset, offsets[repeated], "key {repeated}");
+        }
+    }
+    // Readers see a transaction a moment after its commit.
+    let stored = eventually(DEADLINE, "all keys can be read", async || {
+        let stored = kafka.read_all(&topic).await.expect("Kafka responds");
+        (stored.len() >= offsets.len()).then_some(stored)
+    })
+    .await;
+    assert_eq!(stored.len(), offsets.len());
+    for (number, record) in stored.iter().enumerate() {
+        assert_eq!(record.text(), number.to_string());
+        assert_eq!(offsets[number], record.offset);
+    }
+}
+
+/// Sends a request to one node after another until it is confirmed, and returns the offset of its
+/// record. The number is both the key of the request and the value of the record.
+async fn write_with_key(entry_nodes: &EntryNodes, topic: &str, number: usize) -> Value {
+    let path = format!("/api/topics/{topic}/produce");
+    let body = json!({"records": [{"value": number}]});
+    eventually(KEY_DEADLINE, "the key is confirmed", async || {
+        let (_, client) = entry_nodes.next_client();
+        let request = client.request(Method::POST, &path);
+        let request = request.header("Idempotency-Key", number.to_string());
+        let result = client.send(request.json(&body)).await;
+        match result.status() {
+            None | Some(503 | 504) => None,
+            // 0.6.0 refuses the header.
+            Some(422) => {
+                let refusal = result.expect_problem(422, "invalid_field");
+                let detail = refusal.str_field("detail");
+                assert!(detail.contains("is not supported"), "{detail}");
+                None
+            }
+            Some(_) => Some(result.expect(200)["offsets"][0]["offset"].clone()),
+        }
+    })
+    .await
+}
+
+/// Keys must work as long as one node runs the new version.
+async fn wait_for_new_key(confirmed_keys: &Cell<usize>) {
+    let before = confirmed_keys.get();
+    eventually(DEADLINE, "a new key is confirmed", async || {
+        confirmed_keys.get() > before
+    })
+    .await;
 }
 
 /// Makes the link point to the binary.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use sluice_config::KafkaSettings;
-use sluice_kafka::AclOperation::{self, Delete, Read, Write};
+use sluice_kafka::AclOperation::{self, AlterConfigs, Delete, DescribeConfigs, Read, Write};
 use sluice_kafka::admin::{Admin, MetadataScope, TopicSettings};
-use sluice_kafka::transaction::{TRANSACTION_TIMEOUT, writers_topic};
+use sluice_kafka::transaction::{TRANSACTION_TIMEOUT, keys_topic, writers_topic};
 use sluice_kafka::{Error, Feature, Kafka, NoKafkaUsers};
 use sluice_queues::{LOG_SETTINGS, log_topic};
 use sluice_runtime::Deadline;
@@ -136,7 +136,8 @@ pub async fn run(settings: &KafkaSettings, resources: &Resources) -> Result<Vec<
         Report::new("sessions", check.sessions().await),
         Report::new("takeover", [check.feature(Feature::StaticMembers)]),
         Report::new("transactions", check.transactions("node").await),
-        Report::new("writers", check.writers().await),
+        Report::new("writers", check.writers("writers").await),
+        Report::new("keys", check.keys().await),
         Report::new("queues", check.queues().await),
     ])
 }
@@ -261,15 +262,24 @@ impl Check<'_> {
         ]
     }
 
-    async fn writers(&self) -> Vec<Missing> {
+    /// `kind` is that of [`transactions`](Self::transactions).
+    async fn writers(&self, kind: &str) -> Vec<Missing> {
         let topic = writers_topic();
         let group = format!("{}:writer:check", self.prefix);
-        let mut results = self.transactions("writers").await;
+        let mut results = self.transactions(kind).await;
         results.extend([
             self.group(&group).await,
             self.topic(&topic, &[Read], Some(&[])).await,
             self.internal_topic(OFFSETS).await,
         ]);
+        results
+    }
+
+    /// Idempotency keys need the same as writers, and their log.
+    async fn keys(&self) -> Vec<Missing> {
+        let operations = [Read, Write, DescribeConfigs, AlterConfigs];
+        let mut results = self.writers("keys").await;
+        results.push(self.topic(&keys_topic(), &operations, Some(&[])).await);
         results
     }
 

@@ -254,6 +254,7 @@ async fn missing_transactions_and_static_members_are_named() {
         "takeover missing static members",
         "transactions missing transactions",
         "writers missing transactions",
+        "keys missing transactions",
         "queues ok",
     ];
     assert_lines(&lines, &expected);
@@ -300,6 +301,7 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
         "takeover ok",
         &format!("transactions {replicas}"),
         &format!("writers {replicas}"),
+        &format!("keys {replicas}"),
         "queues ok",
     ];
     assert_eq!(lines, expected);
@@ -314,6 +316,9 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
         "transactions missing the ACL Write on the transactional id sluice:node:",
         "writers missing the ACL Read on the group sluice:writer:",
         "writers missing the right to create __sluice-writers",
+        "keys missing the ACL Write on the transactional id sluice:keys:",
+        "keys missing the ACL DescribeConfigs on the topic __sluice-keys",
+        "keys missing the right to create __sluice-keys",
         "queues missing the ACL Read on the group jobs",
         &format!("queues missing the ACL Delete on the topic {log}"),
     ];

@@ -23,7 +23,9 @@ mod writer;
 
 pub(crate) use conditional::Commits;
 pub use conditional::{ConditionalCommit, ConditionalResult};
-pub use keys::{Fingerprint, KeyHash, KeyedRequest, KeyedResult, Keys, KeysConfig, LaneName};
+pub use keys::{
+    Fingerprint, KeyHash, KeyedRequest, KeyedResult, Keys, KeysConfig, LaneName, keys_topic,
+};
 pub use pool::{ProducerPool, TransactionalId};
 pub use producer::{TRANSACTION_TIMEOUT, TransactionRecord};
 pub use transactions::{PreparedTransaction, TransactionRequest, Transactions, UsedId};

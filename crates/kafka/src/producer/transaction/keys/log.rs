@@ -43,7 +43,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
-fn topic() -> TopicName {
+/// Returns the topic with the log of keys.
+pub fn topic() -> TopicName {
     let name = format!("{}keys", TopicName::reserved_prefix());
     name.parse().expect("the prefix is a short topic name")
 }

@@ -57,6 +57,7 @@ pub use self::hashes::{Fingerprint, KeyHash, LaneName};
 use self::lane::{Answer, Job, Lane};
 use self::limits::Demands;
 use self::log::KeyLog;
+pub use self::log::topic as keys_topic;
 use self::table::KeyMemory;
 use super::{TransactionRequest, Transactions};
 use crate::{Error, RecordMetadata};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sluice_types::Timestamp;
 
-use crate::{Command, Node, RaftId, Registry};
+use crate::{Command, Node, NodeState, RaftId, Registry};
 
 /// Returns the leader's routine commands that are due, and returns them again until they are
 /// applied.
@@ -14,7 +14,7 @@ use crate::{Command, Node, RaftId, Registry};
 /// The protocol version is raised when every node supports a later one. A node is removed when it
 /// has been dead for `forget_after`, its sessions have other owners, and its Raft member is not in
 /// `members` any more. While that member still counts for the majority, operators must be able to
-/// see which node is missing.
+/// see which node is missing. If the member runs under another name, as in a new container, none is.
 pub(super) fn due_commands(
     registry: &Registry,
     members: &BTreeSet<RaftId>,
@@ -23,10 +23,16 @@ pub(super) fn due_commands(
 ) -> Vec<Command> {
     let raise = registry.next_version();
     let raise = raise.map(|to| Command::RaiseVersion { to });
-    let is_long_dead = |node: &&Node| node.dead_for(at) >= Some(forget_after);
-    let is_unused =
-        |node: &&Node| registry.owned_count(&node.id) == 0 && !members.contains(&node.raft_id);
-    let forgotten = registry.nodes().filter(is_long_dead).filter(is_unused);
+    let is_gone =
+        |node: &Node| node.dead_for(at) >= Some(forget_after) && !members.contains(&node.raft_id);
+    let is_renamed = |node: &Node| {
+        let mut living = registry.nodes().filter(|it| it.state != NodeState::Dead);
+        node.state == NodeState::Dead && living.any(|it| it.raft_id == node.raft_id)
+    };
+    let without_sessions = registry
+        .nodes()
+        .filter(|node| registry.owned_count(&node.id) == 0);
+    let forgotten = without_sessions.filter(|node| is_gone(node) || is_renamed(node));
     let remove = forgotten.map(|node| Command::RemoveNode {
         node: node.id.clone(),
         at,
@@ -38,7 +44,7 @@ pub(super) fn due_commands(
 mod tests {
     use super::*;
     use crate::registry::tests::{change_node, create_on, node, registration};
-    use crate::{NodeState, ProtocolVersion};
+    use crate::{NodeRegistration, ProtocolVersion};
 
     /// Returns the time this many seconds after the death of node "b".
     fn seconds(seconds: i64) -> Timestamp {
@@ -85,6 +91,24 @@ mod tests {
         let [remove] = removal;
         registry.apply(remove);
         assert_eq!(due_commands_at(&registry, &[], at), []);
+    }
+
+    #[test]
+    fn a_dead_node_is_removed_at_once_if_its_member_runs_under_another_name() {
+        let mut registry = crate::registry::tests::registry_of(&["a"]);
+        let raft_id = registration(node("a"), None).raft_id;
+        registry.apply(change_node(node("a"), 0, NodeState::Dead));
+        let at = seconds(0);
+        assert_eq!(due_commands_at(&registry, &[raft_id], at), []);
+        registry.apply(Command::RegisterNode(NodeRegistration {
+            raft_id,
+            ..registration(node("b"), None)
+        }));
+        let removal = Command::RemoveNode {
+            node: node("a"),
+            at,
+        };
+        assert_eq!(due_commands_at(&registry, &[raft_id], at), [removal]);
     }
 
     #[test]

@@ -105,6 +105,8 @@ pub struct Config {
     pub drain: DrainSettings,
     /// The settings of the metrics.
     pub metrics: MetricsSettings,
+    /// Whether the program has chosen `cluster.data_dir`, because the operator has not.
+    pub has_default_data_dir: bool,
 }
 
 /// Configuration values from the command line. They take precedence over the file and the
@@ -220,6 +222,7 @@ impl Config {
             limits,
             drain: parser.parse(DrainSettings::SECTION, DrainSettings::read),
             metrics: parser.parse(MetricsSettings::SECTION, MetricsSettings::read),
+            has_default_data_dir: false,
         };
         let Parser {
             raw, mut errors, ..

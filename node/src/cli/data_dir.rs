@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use sluice_config::{Config, Env};
 
+const OF_SERVICE: &str = "STATE_DIRECTORY";
 const ADVICE: &str = "Set cluster.data_dir to a directory that the node can write. Or set \
                       cluster.in_memory = true, and lose the registry at each restart.";
 
@@ -18,6 +19,10 @@ pub(super) fn apply_default(config: &mut Config, env: &Env) -> Result<(), String
     if config.cluster.data_dir.is_some() || config.cluster.in_memory {
         return Ok(());
     }
+    // No client finds such a node again after a restart, and several can run side by side.
+    if config.http.bind.iter().all(|address| address.port() == 0) && env.get(OF_SERVICE).is_none() {
+        return Ok(());
+    }
     let dir = default_dir(config, env).ok_or_else(|| {
         format!("the registry has no directory, because HOME is not set. {ADVICE}")
     })?;
@@ -27,6 +32,7 @@ pub(super) fn apply_default(config: &mut Config, env: &Env) -> Result<(), String
         format!("{dir} cannot be created for the registry: {error}. {ADVICE}")
     })?;
     config.cluster.data_dir = Some(dir);
+    config.has_default_data_dir = true;
     Ok(())
 }
 
@@ -34,7 +40,7 @@ pub(super) fn apply_default(config: &mut Config, env: &Env) -> Result<(), String
 fn default_dir(config: &Config, env: &Env) -> Option<PathBuf> {
     let absolute = |path: &str| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
     // systemd and the image give each node a directory of its own. systemd may list several.
-    let of_service = env.get("STATE_DIRECTORY");
+    let of_service = env.get(OF_SERVICE);
     if let Some(dir) = of_service.and_then(|dirs| absolute(dirs.split(':').next()?)) {
         return Some(dir);
     }
@@ -85,6 +91,14 @@ mod tests {
             let (config, env) = config_and_env(&[home, variable]);
             assert_eq!(default_dir(&config, &env), Some(PathBuf::from(expected)));
         }
+    }
+
+    #[test]
+    fn a_node_on_a_random_port_takes_no_directory_of_the_user() {
+        let variables = [("HOME", "/dev/null"), ("SLUICE_HTTP__BIND", "127.0.0.1:0")];
+        let (mut config, env) = config_and_env(&variables);
+        apply_default(&mut config, &env).unwrap();
+        assert_eq!(config.cluster.data_dir, None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{TestKafka, TestNode, eventually, unique};
+use sluice_tests::{TestKafka, TestNode, TestQueue, eventually, unique};
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -95,6 +95,34 @@ async fn a_node_with_its_defaults_remembers_a_group_through_a_restart_on_another
     second.client().subscribe(&spec).await.expect(200);
     let position = second.client().position("reader").await.expect(200);
     assert_eq!(position["offsets"][&topic]["0"], 0);
+}
+
+#[tokio::test]
+async fn a_node_with_its_defaults_takes_its_queue_back_although_its_directory_is_new() {
+    let kafka = TestKafka::shared().await;
+    let topic = unique("jobs");
+    let name = unique("queue");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    // The first start is like that of 0.6.0, and the others are those of new containers.
+    for (offset, is_in_memory) in [(0, true), (1, false), (2, false)] {
+        let state = tempfile::tempdir().unwrap();
+        let node = TestNode::builder()
+            .kafka(kafka)
+            .env("SLUICE_CLUSTER__ID", &name)
+            .env("SLUICE_CLUSTER__IN_MEMORY", is_in_memory)
+            .env("STATE_DIRECTORY", state.path().display())
+            .start()
+            .await;
+        wait_until_ready(&node).await;
+        kafka.fill(&topic, 1, 0).await.unwrap();
+        let queue = TestQueue::named(&node.client(), &name, &[&topic]);
+        queue.configure(json!({})).await.expect(200);
+        let jobs = queue.receive_count(1, json!({})).await;
+        assert_eq!(jobs[0].offset, offset);
+        queue.finish("ack", &jobs, json!({})).await;
+        node.sigterm();
+        node.wait_exit(DEADLINE).await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -44,6 +44,7 @@ pub(super) struct Inner {
     pub registry: RegistryHandle,
     pub identity: NodeIdentity,
     cluster_name: String,
+    has_default_data_dir: bool,
     pub kafka: Arc<Kafka>,
     pub clients: Arc<QueueClients>,
     pub owned: Arc<Owned>,
@@ -103,6 +104,7 @@ impl ClusterQueues {
             registry,
             identity,
             cluster_name: config.cluster.id.clone(),
+            has_default_data_dir: config.has_default_data_dir,
             kafka: Arc::clone(kafka),
             clients: QueueClients::new(kafka, &config.producer_config(), has_access_control),
             owned,
@@ -125,9 +127,12 @@ impl ClusterQueues {
 
     /// Returns this cluster as delivery logs name it. The node must have joined it.
     pub(super) fn cluster(&self) -> ClusterIdentity {
+        // Nobody has promised to keep a default directory: a new container can have an empty one.
+        let registry = self.0.registry.cluster_id();
+        let lasting = registry.filter(|_| !self.0.has_default_data_dir);
         ClusterIdentity {
             name: self.0.cluster_name.clone(),
-            registry: self.0.registry.cluster_id().map(|id| id.to_string()),
+            registry: lasting.map(|id| id.to_string()),
         }
     }
 

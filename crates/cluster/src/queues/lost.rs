@@ -11,7 +11,7 @@ use sluice_types::QueueName;
 use super::{ClusterQueues, Error};
 
 impl ClusterQueues {
-    /// Returns whether the registry outlasts this process. The node must have joined its cluster.
+    /// Returns whether the registry is certain to outlast this process. The node must have joined its cluster.
     pub fn has_volume(&self) -> bool {
         self.cluster().registry.is_some()
     }

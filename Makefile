@@ -265,10 +265,13 @@ lint: $(LINTERS) $(TOOLS)/typescript ## lint all code but Rust: console, clients
 	go vet -C tests/checks/stream-clients ./...
 
 clippy:
-	$(CARGO) clippy $(WITHOUT_LIBRDKAFKA) --workspace --all-targets --locked -- -D warnings
+	CARGO_BUILD_WARNINGS=deny $(CARGO) clippy $(WITHOUT_LIBRDKAFKA) --workspace --all-targets --locked
 
+# With the variables that `cargo clippy` sets, rustdoc reads the crates as Clippy has checked them.
+# Otherwise cargo would check each of them again.
 doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(WITHOUT_LIBRDKAFKA) --workspace --no-deps --locked
+	RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-driver" CLIPPY_ARGS= RUSTDOCFLAGS="-D warnings" \
+		$(CARGO) doc $(WITHOUT_LIBRDKAFKA) --workspace --no-deps --locked
 
 deny: $(TOOLS)/python ## check licences, dependency rules and sources (Python 3)
 	$(TOOLS)/python/bin/cargo-deny --locked check bans licenses sources

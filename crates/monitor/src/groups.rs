@@ -453,12 +453,19 @@ impl Monitor {
     pub(crate) async fn measure_lags(&self, groups: &BTreeMap<GroupId, GroupReading>) -> GroupLags {
         let read_now = self.topics_of_sessions();
         let deadline = Instant::now() + ROUND_TIMEOUT;
+        let has_sessions = |group: &GroupId| read_now.contains_key(group);
+        self.lag_denials.lock().expire(Instant::now(), has_sessions);
+        let mut still_denied = Vec::new();
         let mut by_user = HashMap::<_, Vec<_>>::new();
         for group in groups {
+            if let Some(error) = self.lag_denials.lock().get(group.0) {
+                still_denied.push((group.0, error));
+                continue;
+            }
             let of_user = by_user.entry(group.1.kafka_user.clone()).or_default();
             of_user.push(group);
         }
-        let mut measured = Vec::new();
+        let mut measured: Vec<(&GroupId, Result<GroupOffsets, Error>)> = Vec::new();
         for (user, groups) in by_user {
             let topics = groups.iter().flat_map(|(_, reading)| &reading.topics);
             let topics = topics.cloned().collect();
@@ -483,6 +490,16 @@ impl Monitor {
                 }
                 measured.extend(join_all(asking).await);
             }
+        }
+        for (group, offsets) in &measured {
+            if let Err(error) = offsets
+                && !read_now.contains_key(*group)
+            {
+                self.lag_denials.lock().note(group, error, Instant::now());
+            }
+        }
+        for (group, error) in still_denied {
+            measured.push((group, Err(error)));
         }
         let known = measured.iter().flat_map(|(_, offsets)| offsets);
         let positions = Vec::from_iter(known.flat_map(GroupOffsets::positions));

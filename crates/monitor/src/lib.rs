@@ -20,6 +20,7 @@
 //!   recent_sessions.rs  the sessions of the last hours, and the deletion of their groups
 //!   groups.rs       the lag of consumer groups, also as a metric
 //!   login_lags.rs   measures it as the Kafka login of a session
+//!   lag_denials.rs  groups for which Kafka is not asked again, because an ACL is missing
 //!   group_principals.rs  the principal that an alert about a group names
 //!   queues.rs       the depths and alerts of queues
 //!   queue_rates.rs  how many of their messages finish and fail
@@ -44,6 +45,7 @@ mod exchange;
 mod findings;
 mod group_principals;
 mod groups;
+mod lag_denials;
 mod log_ends;
 mod login_lags;
 mod measured;

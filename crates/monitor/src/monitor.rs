@@ -24,6 +24,7 @@ use crate::alerts::{self, AlertMetric};
 use crate::backlogs::Backlogs;
 use crate::crash_loops::CrashLoops;
 use crate::groups::{GroupLags, LagMetric};
+use crate::lag_denials::LagDenials;
 use crate::log_ends::LogEnds;
 use crate::measured::{Measured, Measurement};
 use crate::node_rules::NodeRules;
@@ -74,6 +75,7 @@ pub struct Monitor {
     pub(crate) own_log_ends: Measured<()>,
     pub(crate) group_lags: Arc<Measured<GroupLags>>,
     pub(crate) login_lags: Measured<GroupLags>,
+    pub(crate) lag_denials: Mutex<LagDenials>,
     pub(crate) checked_queues: Arc<Mutex<CheckedQueues>>,
     /// Notified when an operator asks for what the checks of queues find.
     pub(crate) queue_check_wanted: Notify,
@@ -154,6 +156,7 @@ impl Monitor {
             own_log_ends: Measured::default(),
             group_lags,
             login_lags: Measured::default(),
+            lag_denials: Mutex::default(),
             checked_queues,
             queue_check_wanted: Notify::new(),
             snapshot_source: OnceLock::new(),

@@ -112,6 +112,13 @@ impl ClientUser {
     }
 }
 
+impl Error {
+    /// Returns whether Kafka has refused because of an ACL, and not because of the credentials.
+    pub fn is_missing_acl(&self) -> bool {
+        matches!(self, Self::AccessDenied(reason) if reason.contains(" lacks the ACL "))
+    }
+}
+
 impl fmt::Display for ClientUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -166,6 +173,7 @@ mod tests {
         ] {
             let reason = format!("the user shop lacks the ACL Read on {resource}");
             assert_eq!(error(code, count), Error::AccessDenied(reason));
+            assert!(error(code, count).is_missing_acl());
         }
         assert_eq!(error(Code::RequestTimedOut, 1), Error::KafkaTimeout);
     }

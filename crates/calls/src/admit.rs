@@ -62,13 +62,22 @@ pub struct Applicant<'a> {
 /// # Errors
 /// If the caller may not send the request, or this node is too busy for new work.
 pub async fn admit(gate: &mut Gate, applicant: &Applicant<'_>) -> Result<Option<Limit>, Problem> {
+    admit_with_acl(gate, applicant, GroupAcl::Describe).await
+}
+
+/// As [`admit`], for a request for which a Kafka login needs this ACL on the group.
+async fn admit_with_acl(
+    gate: &mut Gate,
+    applicant: &Applicant<'_>,
+    acl: GroupAcl,
+) -> Result<Option<Limit>, Problem> {
     let required = applicant.required;
     applicant.requester.note_rights(required);
     applicant.caller.check(required)?;
     refuse_reserved_topics(required)?;
     refuse_reserved_group(applicant.node, required)?;
     let refusal = gate.take_turn(applicant).await?;
-    require_group_acl(applicant, GroupAcl::Describe).await?;
+    require_group_acl(applicant, acl).await?;
     Ok(refusal)
 }
 
@@ -113,10 +122,16 @@ pub async fn admit_call<C: ServedCall>(
         required: &arguments.required_rights(to),
         session: to.consumer_id(),
     };
-    let refusal = admit(gate, &applicant).await?;
-    if C::EFFECT == Effect::Create {
-        // A session keeps others from resetting or deleting its group, even if it never joins.
-        require_group_acl(&applicant, GroupAcl::Read).await?;
+    // A session keeps others from resetting or deleting its group, even if it never joins.
+    let acl = if C::EFFECT == Effect::Create {
+        GroupAcl::Read
+    } else {
+        GroupAcl::Describe
+    };
+    let refusal = admit_with_acl(gate, &applicant, acl).await?;
+    if acl == GroupAcl::Read {
+        // `Read` includes this unless it is denied. It comes second, so that a refusal names `Read`.
+        require_group_acl(&applicant, GroupAcl::Describe).await?;
     }
     call.routed.refusal = refusal.or(call.routed.refusal);
     Ok(Admitted(addressed))

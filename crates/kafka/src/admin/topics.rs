@@ -98,7 +98,8 @@ impl Admin<'_> {
     /// [`Error::KafkaUnavailable`] if a partition has no leader.
     pub async fn empty_topic(&self, topic: &TopicName) -> Result<(), Error> {
         self.require_real_broker("delete records")?;
-        let partitions = self.partitions_of([topic]).await?;
+        let partitions = self.partitions_of([topic]).await;
+        let partitions = partitions.map_err(|error| error.needing(AclOperation::Delete))?;
         let mut watermarks = self.high_watermarks(partitions.clone()).await?;
         let mut ends = Offsets::new();
         for at in partitions.iter() {

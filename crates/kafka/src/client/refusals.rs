@@ -117,6 +117,21 @@ impl Error {
     pub fn is_missing_acl(&self) -> bool {
         matches!(self, Self::AccessDenied(reason) if reason.contains(" lacks the ACL "))
     }
+
+    /// Makes a refusal to describe a topic name the operation that the request needs on it. Most
+    /// requests describe their topic first, and a user that is granted only that is refused again.
+    ///
+    /// `operation` must be one that includes `Describe`: `Read`, `Write`, `Delete` or `Alter`.
+    #[must_use]
+    pub fn needing(self, operation: AclOperation) -> Self {
+        if let Self::AccessDenied(reason) = &self
+            && let Some((user, topic)) = reason.rsplit_once(" lacks the ACL Describe on the topic ")
+        {
+            let needed = NeededAcl::topic(operation, topic);
+            return Self::AccessDenied(format!("{user} lacks {needed}"));
+        }
+        self
+    }
 }
 
 impl fmt::Display for ClientUser {
@@ -144,6 +159,17 @@ mod tests {
         let jwt = "e30.eyJzdWIiOiJhbm4ifQ.c2ln";
         assert_eq!(user(jwt), "the user of the token for ann");
         assert_eq!(user("opaque"), "the user of the client's token");
+    }
+
+    #[test]
+    fn a_refusal_to_describe_a_topic_names_the_operation_of_the_request() {
+        let user = ClientUser("the user shop".into());
+        let denied = |acl: NeededAcl| Error::AccessDenied(user.lacks(&acl));
+        let of_topic = denied(NeededAcl::topic(AclOperation::Describe, "t"));
+        let expected = denied(NeededAcl::topic(AclOperation::Write, "t"));
+        assert_eq!(of_topic.needing(AclOperation::Write), expected);
+        let of_group = denied(NeededAcl::group(AclOperation::Describe, "g"));
+        assert_eq!(of_group.clone().needing(AclOperation::Write), of_group);
     }
 
     #[test]

@@ -9,8 +9,8 @@ use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::TopicName;
 use tokio::time::Instant;
 
-use crate::Error;
 use crate::client::CurrentCluster;
+use crate::{AclOperation, Error};
 
 /// When an entry is older than this, the next request refreshes it in the background.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -116,7 +116,9 @@ impl TopicCache {
         let asked = [name.clone()];
         let described = self.0.blocking.run(move || {
             let described = cluster.describe_topics(&asked, deadline);
-            described.map(|topics| topics.into_values().next())
+            described
+                .map(|topics| topics.into_values().next())
+                .map_err(|error| error.needing(AclOperation::Write))
         });
         match described.await?? {
             Some(partitions) => {

@@ -14,7 +14,7 @@ use crate::accounts::KafkaAccount;
 use crate::client::{
     AccountLogin, FetchFailures, PartitionReader, ReadEvent, SeekTarget, require_all,
 };
-use crate::{Error, Kafka};
+use crate::{AclOperation, Error, Kafka};
 
 /// A topic at one moment, as one Kafka user sees it.
 pub struct TopicLog {
@@ -42,7 +42,8 @@ impl TopicLog {
         deadline: Deadline,
     ) -> Result<Self, Error> {
         let topics = vec![topic.clone()];
-        let counts = kafka.describe_topics(&topics, identity, deadline).await?;
+        let counts = kafka.describe_topics(&topics, identity, deadline).await;
+        let counts = counts.map_err(|error| error.needing(AclOperation::Read))?;
         let Some(count) = counts.get(topic) else {
             return Err(Error::TopicNotFound(topics));
         };

@@ -12,8 +12,8 @@ use super::admission::{
 };
 use super::partition_tail::PartitionTail;
 use super::selection::{TailSelection, select_newest};
-use crate::Error;
 use crate::client::{OffsetRange, PartitionReader, require_all};
+use crate::{AclOperation, Error};
 
 /// How many offsets of a partition are read first, at least.
 const MIN_SPAN: usize = 8;
@@ -166,7 +166,8 @@ impl TailRead {
             .read
             .account
             .cluster()
-            .describe_topics(&topics, self.read.deadline)?;
+            .describe_topics(&topics, self.read.deadline)
+            .map_err(|error| error.needing(AclOperation::Read))?;
         let Some(count) = counts.get(&self.topic) else {
             return Err(Error::TopicNotFound(topics.to_vec()));
         };

@@ -55,14 +55,19 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
     let on_group = |operation: &str| format!("{operation} on the group {group}");
     let subscription = json!({"group_id": group, "topics": [team], "auto_offset_reset": "latest"});
 
-    expect_missing(produce(&client, &team).await, &user, &on_topic("Describe"));
+    expect_missing(produce(&client, &team).await, &user, &on_topic("Write"));
     expect_missing(
         client.subscribe(&subscription).await,
         &user,
-        &on_group("Describe"),
+        &on_group("Read"),
+    );
+    allow(&user, &[Read], Resource::Group(&group)).await;
+    expect_missing(
+        client.subscribe(&subscription).await,
+        &user,
+        &on_topic("Read"),
     );
     allow(&user, &[Describe], Resource::Topic(&team)).await;
-    allow(&user, &[Read], Resource::Group(&group)).await;
     kafka.fill(&team, 1, 10).await.unwrap();
     expect_missing(
         client.subscribe(&subscription).await,

@@ -95,6 +95,10 @@ impl InvalidCredential {
                 ));
             }
             Self::BasicEncoding => "The user and the password of Basic must be encoded as UTF-8.",
+            Self::KafkaUser => {
+                "The name of a Kafka user cannot begin or end with white space, begin with $, have a \
+                 control character, or be empty or very long."
+            }
             Self::KafkaPassword => "A Kafka password cannot be empty, or have a null character.",
             Self::KafkaPasswordStart => {
                 "Sluice cannot send Kafka a password that begins with white space: remove it, or \

@@ -271,6 +271,8 @@ async fn a_refused_password_gets_a_reason_and_the_key_of_a_gateway_is_ignored() 
     let me = send(format!("{user}:{password}").as_bytes()).await;
     assert_eq!(me.expect(200)["principal"], format!("kafka/{user}"));
     for (credential, reason) in [
+        (format!(" {user}:{password}").as_bytes(), "white space"),
+        (format!("{user} :{password}").as_bytes(), "white space"),
         (format!("{user}: {password}").as_bytes(), "white space"),
         (format!("{user}:\t{password}").as_bytes(), "white space"),
         (format!("{user}:{password} ").as_bytes(), "SCRAM-SHA-512"),

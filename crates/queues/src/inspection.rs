@@ -164,6 +164,8 @@ pub struct Omissions {
     pub lost: u64,
     /// Those that this request has read, and whose keys cannot be decoded.
     pub undecodable_keys: u64,
+    /// Those whose last write has failed, so that they are not in their topic yet.
+    pub unwritten: u64,
 }
 
 /// An operator's action on an unfinished message.

@@ -165,6 +165,15 @@ impl Inner {
         }
         self.lock().engine.sources().lost_dead_letters()
     }
+
+    /// Does the same for dead letters whose write has failed. Those that are only on their way do not
+    /// count, or a request could be incomplete at any time.
+    fn unwritten_dead_letters(&self, selector: &Selector, has_found: bool) -> u64 {
+        if selector.job.is_some() && has_found {
+            return 0;
+        }
+        self.lock().failed_dead_letter_count()
+    }
 }
 
 impl Queue {
@@ -212,9 +221,11 @@ impl Queue {
         }
         let is_over = cursor.continue_with(scan.rest());
         omissions.lost = self.0.lost_dead_letters(selector, has_found);
+        omissions.unwritten = self.0.unwritten_dead_letters(selector, has_found);
+        let has_all = omissions.lost == 0 && omissions.unwritten == 0;
         Ok(ResultPage {
             items: Vec::new(),
-            is_complete: is_over && !cursor.is_partial && omissions.lost == 0,
+            is_complete: is_over && !cursor.is_partial && has_all,
             next: (!is_over).then_some(cursor),
             searched: budget.searched,
             omissions,
@@ -347,7 +358,9 @@ impl Queue {
             this.change(|engine| engine.repairs().discard_lost_dead_letters());
             this.flush().await?;
         }
-        taken.is_complete = is_over && !cursor.is_partial && taken.omissions.lost == 0;
+        taken.omissions.unwritten = this.unwritten_dead_letters(&request.selector, taken.count > 0);
+        let has_all = taken.omissions.lost == 0 && taken.omissions.unwritten == 0;
+        taken.is_complete = is_over && !cursor.is_partial && has_all;
         Ok(taken)
     }
 

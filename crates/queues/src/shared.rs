@@ -159,6 +159,13 @@ impl Shared {
             .then_some(failed.reason.as_str())
     }
 
+    /// Returns how many dead letters of the last failed write are still unwritten.
+    pub(crate) fn failed_dead_letter_count(&self) -> u64 {
+        let ids = self.failed_dead_letters.iter().flat_map(|it| &it.ids);
+        let is_unwritten = |id: &&Id| self.engine.view().entry(**id).is_some();
+        ids.filter(is_unwritten).count() as u64
+    }
+
     /// Drops the errors that can name a topic which leaves the queue, because its workers and viewers
     /// may not know that name. An error that lasts is noted again.
     pub(crate) fn note_new_topics(&mut self, topics: &BTreeSet<TopicName>) {

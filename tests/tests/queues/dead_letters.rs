@@ -232,6 +232,14 @@ async fn a_dead_letter_that_cannot_be_written_stops_nothing_and_waits_for_anothe
     })
     .await;
     assert!(error.contains("max.message.bytes"), "{error}");
+    let listed = queue.get("dead-letters").await.expect(200);
+    let all = json!({"all": true});
+    let redriven = queue.post("redrive", all.clone()).await.expect(200);
+    let discarded = queue.post("discard", all).await.expect(200);
+    for response in [listed, redriven, discarded] {
+        assert_eq!(response["complete"], false, "{}", response.json);
+        assert_eq!(response["unwritten"], 1, "{}", response.json);
+    }
 
     queue.configure(json!({})).await.expect(200);
     let letter = first_letter(&topic, &letter_topic(&queue)).await;

@@ -212,7 +212,7 @@ async fn dead_letters_are_counted_redriven_and_discarded_by_reason() {
         let taken = queue.post(action, selection).await.expect(200);
         assert_eq!(
             taken.json,
-            json!({member: count, "complete": true, "lost": 0, "undecodable_keys": 0, "next": null})
+            json!({member: count, "complete": true, "lost": 0, "unwritten": 0, "undecodable_keys": 0, "next": null})
         );
     }
     assert_eq!(offsets(&queue.receive_count(3, json!({})).await), [6, 8, 9]);

@@ -17,15 +17,18 @@ with_selector! {
 
 /// A page of dead letters.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "complete": true, "lost": 0, "undecodable_keys": 0, "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "key_base64": null, "timestamp": 1769860800000i64, "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "complete": true, "lost": 0, "unwritten": 0, "undecodable_keys": 0, "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
 pub struct DeadLetterPage {
     pub dead_letters: Vec<ListedDeadLetter>,
-    /// False if selected dead letters may be missing: there is a `next`, some are `lost`, or the search
+    /// False if selected dead letters may be missing: there is a `next`, some are `lost` or `unwritten`, or the search
     /// has met `undecodable_keys`.
     pub complete: bool,
     /// How many open dead letters Kafka has deleted, of which any may have been selected. A discard with only
     /// `all` resets it.
     pub lost: u64,
+    /// How many dead letters the queue has last failed to write, of which any may have been selected. It keeps
+    /// trying, and its `dead_letter_error` has the cause.
+    pub unwritten: u64,
     /// How many dead letters this request has left out because their keys cannot be decoded. Only `key_base64`
     /// selects them. Add it up over all requests.
     pub undecodable_keys: u64,
@@ -61,7 +64,7 @@ pub struct ListedDeadLetter {
 
 /// The number of dead letters with each reason.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "complete": true, "lost": 0, "undecodable_keys": 0, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
+#[schema(example = json!({"reasons": [{"kind": "card * declined", "reason": "card 4242 declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "last_at": 1769860900000i64, "complete": true, "lost": 0, "unwritten": 0, "undecodable_keys": 0, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
 pub struct DeadLetterReasons {
     /// The most frequent first.
     pub reasons: Vec<ReasonCount>,
@@ -70,12 +73,15 @@ pub struct DeadLetterReasons {
     /// When the newest of all was written, in milliseconds since 1970-01-01 UTC; `null` if there is none.
     #[schema(required)]
     pub last_at: Option<i64>,
-    /// False if selected dead letters may be missing: there is a `next`, some are `lost`, or the search
+    /// False if selected dead letters may be missing: there is a `next`, some are `lost` or `unwritten`, or the search
     /// has met `undecodable_keys`.
     pub complete: bool,
     /// How many open dead letters Kafka has deleted, of which any may have been selected. A discard with only
     /// `all` resets it.
     pub lost: u64,
+    /// How many dead letters the queue has last failed to write, of which any may have been selected. It keeps
+    /// trying, and its `dead_letter_error` has the cause.
+    pub unwritten: u64,
     /// How many dead letters this request has left out because their keys cannot be decoded. Only `key_base64`
     /// selects them. Add it up over all requests.
     pub undecodable_keys: u64,
@@ -120,16 +126,19 @@ with_selector! {
 
 /// What a redrive has done, or would do.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"redriven": 12, "complete": true, "lost": 0, "undecodable_keys": 0, "next": null}))]
+#[schema(example = json!({"redriven": 12, "complete": true, "lost": 0, "unwritten": 0, "undecodable_keys": 0, "next": null}))]
 pub struct RedriveResult {
     /// How many dead letters this request has given back to the queue.
     pub redriven: u64,
     /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
-    /// is `null`, some are `lost`, or the search has met `undecodable_keys`.
+    /// is `null`, some are `lost` or `unwritten`, or the search has met `undecodable_keys`.
     pub complete: bool,
     /// How many open dead letters Kafka has deleted, of which any may have been selected. A discard with only
     /// `all` resets it.
     pub lost: u64,
+    /// How many dead letters the queue has last failed to write, of which any may have been selected. It keeps
+    /// trying, and its `dead_letter_error` has the cause.
+    pub unwritten: u64,
     /// How many dead letters this request has left out because their keys cannot be decoded. Only `key_base64`
     /// selects them. Add it up over all requests.
     pub undecodable_keys: u64,
@@ -140,16 +149,19 @@ pub struct RedriveResult {
 
 /// What a discard has done, or would do.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"discarded": 1, "complete": true, "lost": 0, "undecodable_keys": 0, "next": null}))]
+#[schema(example = json!({"discarded": 1, "complete": true, "lost": 0, "unwritten": 0, "undecodable_keys": 0, "next": null}))]
 pub struct DiscardResult {
     /// How many dead letters this request has discarded.
     pub discarded: u64,
     /// False if selected dead letters may be left. Send the request again with `next` as `after`. If that
-    /// is `null`, some are `lost`, or the search has met `undecodable_keys`.
+    /// is `null`, some are `lost` or `unwritten`, or the search has met `undecodable_keys`.
     pub complete: bool,
     /// How many open dead letters Kafka has deleted, of which any may have been selected. A discard with only
     /// `all` resets it.
     pub lost: u64,
+    /// How many dead letters the queue has last failed to write, of which any may have been selected. It keeps
+    /// trying, and its `dead_letter_error` has the cause.
+    pub unwritten: u64,
     /// How many dead letters this request has left out because their keys cannot be decoded. Only `key_base64`
     /// selects them. Add it up over all requests.
     pub undecodable_keys: u64,

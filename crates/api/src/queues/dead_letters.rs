@@ -86,6 +86,7 @@ async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem
         dead_letters: dead_letters.collect(),
         complete: page.is_complete,
         lost: page.omissions.lost,
+        unwritten: page.omissions.unwritten,
         undecodable_keys: page.omissions.undecodable_keys,
         next: page.next.map(|cursor| cursor.to_string()),
         searched: page.searched,
@@ -121,6 +122,7 @@ async fn count(request: &RequestContext, search: Search) -> Result<Reply, Proble
         last_at: counts.last_at,
         complete: counts.reasons.is_complete,
         lost: counts.reasons.omissions.lost,
+        unwritten: counts.reasons.omissions.unwritten,
         undecodable_keys: counts.reasons.omissions.undecodable_keys,
         next: counts.reasons.next.map(|cursor| cursor.to_string()),
         searched: counts.reasons.searched,
@@ -216,6 +218,7 @@ async fn redrive(request: &RequestContext, input: Selected) -> Result<Reply, Pro
         redriven: taken.count,
         complete: taken.is_complete,
         lost: taken.omissions.lost,
+        unwritten: taken.omissions.unwritten,
         undecodable_keys: taken.omissions.undecodable_keys,
         next: taken.next.map(|cursor| cursor.to_string()),
     })
@@ -244,6 +247,7 @@ async fn discard(request: &RequestContext, input: Selected) -> Result<Reply, Pro
         discarded: taken.count,
         complete: taken.is_complete,
         lost: taken.omissions.lost,
+        unwritten: taken.omissions.unwritten,
         undecodable_keys: taken.omissions.undecodable_keys,
         next: taken.next.map(|cursor| cursor.to_string()),
     })

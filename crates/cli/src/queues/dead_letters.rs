@@ -177,7 +177,12 @@ pub(super) async fn list(queue: &Queue<'_>, args: &ListArgs) -> Result<(), Failu
     }
     queue.client.print(&output, &text);
     let is_complete = page.complete || page.next.is_some();
-    check_complete(is_complete, page.lost, page.undecodable_keys)
+    check_complete(
+        is_complete,
+        page.lost,
+        page.unwritten,
+        page.undecodable_keys,
+    )
 }
 
 /// Returns the `dead_before` of an action that asks first. Dead letters that arrive during the question are
@@ -196,7 +201,12 @@ pub(super) async fn redrive(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), 
     let body = |step| selection(args, dead_before, step);
     let result: RedriveResult = args.carry_out(queue, "redrive", body, &question).await?;
     report(queue, args, &result, "redriven")?;
-    check_complete(result.complete, result.lost, result.undecodable_keys)
+    check_complete(
+        result.complete,
+        result.lost,
+        result.unwritten,
+        result.undecodable_keys,
+    )
 }
 
 pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), Failure> {
@@ -208,7 +218,12 @@ pub(super) async fn discard(queue: &Queue<'_>, args: &ActionArgs) -> Result<(), 
     let body = |step| selection(args, dead_before, step);
     let result: DiscardResult = args.carry_out(queue, "discard", body, &question).await?;
     report(queue, args, &result, "discarded")?;
-    check_complete(result.complete, result.lost, result.undecodable_keys)
+    check_complete(
+        result.complete,
+        result.lost,
+        result.unwritten,
+        result.undecodable_keys,
+    )
 }
 
 fn report(
@@ -226,13 +241,22 @@ fn report(
     Ok(())
 }
 
-fn check_complete(is_complete: bool, lost: u64, undecodable_keys: u64) -> Result<(), Failure> {
+fn check_complete(
+    is_complete: bool,
+    lost: u64,
+    unwritten: u64,
+    undecodable_keys: u64,
+) -> Result<(), Failure> {
     if is_complete {
         return Ok(());
     }
     let message = if undecodable_keys > 0 {
         format!(
             "Dead letters whose keys cannot be decoded: {undecodable_keys}. Select them with --key-base64."
+        )
+    } else if unwritten > 0 {
+        format!(
+            "Dead letters that cannot be written to their topic yet: {unwritten}. `sluice queues show` has the cause."
         )
     } else if lost > 0 {
         format!(

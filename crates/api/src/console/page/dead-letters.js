@@ -35,10 +35,11 @@ async function countReasons(path, filter) {
 }
 
 /** Describes the response to a redrive or a discard of `expected` dead letters. Unless it is complete, that is an error. */
-function outcome({ redriven, discarded, complete, lost }, expected) {
+function outcome({ redriven, discarded, complete, lost, unwritten }, expected) {
   const taken = redriven ?? discarded;
   const result = `${count(taken, 'dead letter')} ${redriven == null ? 'discarded' : 'redriven'}.`;
   if (lost > 0) throw new Error(`${result} Kafka has deleted ${count(lost, 'open dead letter')}.`);
+  if (unwritten > 0) throw new Error(`${result} ${count(unwritten, 'dead letter')} cannot be written yet.`);
   if (!complete) throw new Error(`${result} More may be left, because some keys cannot be decoded.`);
   return taken < expected ? `${result} The other ${number(expected - taken)} had already been redriven, discarded or deleted.` : result;
 }

@@ -89,7 +89,7 @@ pub struct NewRecord {
     /// The headers. All records of a request together can have 100,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = NewHeaders, required = false, nullable)]
-    pub headers: Option<Value>,
+    pub headers: Option<Box<RawValue>>,
     /// The `all_headers` of a record that was read. Each name keeps all its values, unless `headers`
     /// changes it or leaves it out.
     #[serde(skip_serializing_if = "Option::is_none")]

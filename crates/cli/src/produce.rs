@@ -152,7 +152,8 @@ struct JsonRecord<'a> {
     value_encoding: Option<String>,
     value_format: Option<ApiFormat>,
     tombstone: Option<bool>,
-    headers: Option<Value>,
+    /// As text, because a name can be repeated.
+    headers: Option<Box<RawValue>>,
     all_headers: Option<Value>,
     binary_headers: Option<Value>,
     partition: Option<i32>,
@@ -501,6 +502,13 @@ mod tests {
         assert!(refusal(r#"{"key":"a"}"#).starts_with("has no value"));
         let converted = r#"{"value":"AA==","value_format":"binary"}"#;
         assert!(refusal(converted).contains("without --value-format"));
+    }
+
+    #[test]
+    fn a_repeated_header_keeps_all_its_values() {
+        let line = r#"{"value":"v","headers":{"a":"1","a":"2"}}"#;
+        let record = json_record(line, TEXTS, false).unwrap();
+        assert_eq!(serde_json::to_string(&record).unwrap(), line);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{ApiFormat, ProduceFormat, SchemaName, Text};
 use sluice_api_types::produce::{ApiProduceRequest, NewRecord, ProduceQuery, ProduceResponse};
+use sluice_api_types::time::parse_record_time;
 use sluice_api_types::topics::TopicDescription;
 use sluice_types::{Format, SchemaRef, TopicName};
 use tokio::sync::OnceCell;
@@ -270,6 +271,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
             if args.current_time {
                 batch.records.iter_mut().for_each(|it| it.timestamp = None);
             } else if batch.records.iter().any(|it| it.timestamp.is_some()) {
+                check_units(&batch)?;
                 let reading = retention.get_or_try_init(|| read_retention(client, &args.topic));
                 check_ages(&batch, *reading.await?)?;
             }
@@ -354,6 +356,19 @@ async fn read_retention(client: &Client, topic: &TopicName) -> Result<Duration, 
         && setting("message.timestamp.type") != "LogAppendTime";
     let millis = setting("retention.ms").parse().ok().filter(|_| applies);
     Ok(millis.map_or(Duration::MAX, Duration::from_millis))
+}
+
+/// Refuses timestamps that are not in milliseconds. One in seconds would otherwise seem to be too old.
+fn check_units(batch: &Batch) -> Result<(), Failure> {
+    for (record, line) in batch.records.iter().zip(&batch.line_numbers) {
+        if let Some(timestamp) = record.timestamp
+            && let Err(why) = parse_record_time(&Value::from(timestamp))
+        {
+            let message = format!("Line {line} has a timestamp that {why}.");
+            return Err(Failure::new(EXIT_USAGE, message));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses records that Kafka would confirm, and delete at its next check of the retention.
@@ -509,6 +524,17 @@ mod tests {
         let line = r#"{"value":"v","headers":{"a":"1","a":"2"}}"#;
         let record = json_record(line, TEXTS, false).unwrap();
         assert_eq!(serde_json::to_string(&record).unwrap(), line);
+    }
+
+    #[test]
+    fn a_timestamp_in_seconds_is_refused_for_its_unit() {
+        let line = r#"{"value":"v","timestamp":1769860800}"#;
+        let batch = Batch {
+            records: vec![json_record(line, TEXTS, false).unwrap()],
+            line_numbers: vec![1],
+        };
+        let message = check_units(&batch).unwrap_err().message;
+        assert!(message.contains("not seconds"), "{message}");
     }
 
     #[test]

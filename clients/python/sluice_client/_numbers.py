@@ -5,6 +5,8 @@ at the same place, or else in a member of the same name, or else anywhere. The l
 a handler's own `1.0` must not become `1.000000000000000001`.
 """
 
+import json
+import re
 from collections.abc import Callable, Hashable
 from typing import Any
 
@@ -14,6 +16,8 @@ import msgspec
 Path = tuple[str | int, ...]
 # Beyond this, every float is a whole number.
 MAX_EXACT = 2.0**53
+# It can also match within a string.
+NEGATIVE_ZERO = re.compile(rb"-0(?![.\deE])")
 
 # The text of a float is the only `bytes` in the result.
 with_float_texts = msgspec.json.Decoder(float_hook=str.encode).decode
@@ -21,6 +25,7 @@ with_float_texts = msgspec.json.Decoder(float_hook=str.encode).decode
 
 def keep_number_texts(data: object, source: msgspec.Raw) -> object:
     """Returns `data`, or a copy with the texts from `source`."""
+    data = keep_negative_zeros(data, bytes(source))
     found: list[str] = []
     msgspec.json.Decoder(float_hook=found.append).decode(source)
     if all(msgspec.json.encode(float(text)).decode() == text for text in found):
@@ -40,6 +45,23 @@ def keep_number_texts(data: object, source: msgspec.Raw) -> object:
 
     map_leaves(with_float_texts(source), bytes, remember)
     return map_leaves(data, float, restore)
+
+
+def keep_negative_zeros(data: object, source: bytes) -> object:
+    """Restores each `-0` that is still at its place. It is parsed as the integer 0, for which msgspec has no hook."""
+    if not NEGATIVE_ZERO.search(source):
+        return data
+    texts: dict[Path, bytes] = {}
+
+    def remember(text: bytes, path: Path) -> None:
+        texts[path] = text
+
+    def restore(number: int, path: Path) -> object:
+        is_unchanged = number == 0 and not isinstance(number, bool) and texts.get(path) == b"-0"
+        return msgspec.Raw(b"-0") if is_unchanged else number
+
+    map_leaves(json.loads(source, parse_int=str.encode), bytes, remember)
+    return map_leaves(data, int, restore)
 
 
 def clues(number: float, path: Path) -> list[Hashable]:

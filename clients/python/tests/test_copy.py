@@ -68,13 +68,13 @@ def test_the_changes_of_a_record_are_written(node: Node, topic: str) -> None:
 
 
 def test_a_changed_record_keeps_the_text_of_its_other_numbers(node: Node, topic: str) -> None:
-    text = '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5}],"rate":0.1234567890123456789,"old":3.10}'
+    text = '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5},-0,0],"rate":0.1234567890123456789,"old":3.10}'
     node.http.post(f"/api/topics/{topic}/produce?value_format=string", json={"records": [{"value": text}]})
     with Client(node.url) as client:
         [record] = read(client, topic)
         record.value.update(own=1.0, old=3.2, renamed=record.value.pop("rate"), inner={"a": record.value["a"]})
         client.produce(topic, record)
     assert node.read(topic, "string")[-1]["value"] == (
-        '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5}],"old":3.2,"own":1.0,'
+        '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5},-0,0],"old":3.2,"own":1.0,'
         '"renamed":0.1234567890123456789,"inner":{"a":1.000000000000000001}}'
     )

@@ -98,6 +98,12 @@ pub trait SessionRegistry: Send + Sync + 'static {
     /// Returns the partitions in which the group is known to have had commits. This sends no request.
     fn remembered_partitions(&self, group: &GroupId) -> Arc<Partitions>;
 
+    /// Returns the partitions that the group's present sessions with `latest` have begun to read without
+    /// a commit. This sends no request.
+    fn partitions_begun_with_latest(&self, _group: &GroupId) -> Partitions {
+        Partitions::new()
+    }
+
     /// Adds to the [`remembered_partitions`](Self::remembered_partitions) of the session's group. It
     /// writes nothing if the registry has recently got them.
     async fn remember_partitions(

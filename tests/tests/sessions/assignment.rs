@@ -118,6 +118,36 @@ async fn a_manual_assignment_starts_at_committed_offsets_and_else_by_the_reset_p
     }
 }
 
+/// Returns where a new session with `latest` starts in a partition of a topic that it has not subscribed
+/// to. The session stays.
+async fn assigned_start(group: &str, topic: &TestTopic, partition: i32) -> Value {
+    let subscribed = TestTopic::create(1).await;
+    let options = json!({"group_id": group, "auto_offset_reset": "latest"});
+    let session = subscribed.subscribe(options).await;
+    let assignment = json!({"topics": {topic.name(): [partition]}});
+    let client = topic.client();
+    client.assign(session.id(), assignment).await.expect(200);
+    let positions = client.position(session.id()).await.expect(200);
+    positions["offsets"][topic.name()][partition.to_string()].clone()
+}
+
+#[tokio::test]
+async fn an_assignment_with_latest_skips_nothing_if_the_group_had_a_commit_in_the_topic() {
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 2).await;
+    topic.write(1, 2).await;
+    let kafka = topic.kafka();
+    let old = unique("group");
+    kafka.commit(&old, topic.name(), [(0, 2)]).await.unwrap();
+    assert_eq!(assigned_start(&old, &topic, 1).await, 0);
+
+    // Here the commit is only the start of another session.
+    let new = unique("group");
+    assert_eq!(assigned_start(&new, &topic, 0).await, 2);
+    kafka.commit(&new, topic.name(), [(0, 2)]).await.unwrap();
+    assert_eq!(assigned_start(&new, &topic, 1).await, 2);
+}
+
 #[tokio::test]
 async fn others_of_the_group_get_the_partitions_of_a_session_that_assigns_itself() {
     let session = AssignmentSession::start("earliest").await;

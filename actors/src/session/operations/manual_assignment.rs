@@ -4,6 +4,7 @@
 //! While this op runs, the session is still subscribed here, but the registry may already have the
 //! assignment and move the session as a manually assigned one. So no poll gets records meanwhile.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use sluice_kafka::member::{
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_types::{
-    AssignmentMode, Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
-    StartOverride, TopicName, TopicPartition,
+    AssignmentMode, Offset, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions,
+    SeekSeq, StartOverride, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 
@@ -130,7 +131,7 @@ async fn prepare(
     revision: u32,
     deadline: Deadline,
 ) -> Result<Prepared, SessionError> {
-    let existing = existing_partitions(setup, partitions, deadline).await?;
+    let (existing, counts) = existing_partitions(setup, partitions, deadline).await?;
     let mut metadata = before.metadata;
     let topic_ids = record_topic_ids(setup, partitions, &mut metadata).await?;
     if let Some(old) = &before.connection {
@@ -152,6 +153,7 @@ async fn prepare(
         }
     }
     let finder = &before.finder;
+    note_initial_counts(setup, finder, &connection, counts, &mut metadata).await?;
     let mut found = finder.try_find(&connection, &existing, &metadata).await?;
     metadata.start_overrides =
         start_overrides(finder, &connection, &found, before.seek_seq).await?;
@@ -170,6 +172,36 @@ async fn prepare(
         metadata,
         found,
     })
+}
+
+/// Notes which partitions of the topics that the session has not read yet follow `latest`: none if the
+/// group has a commit in the topic, and otherwise all of `counts`.
+///
+/// A session with `latest` commits where its partitions start. That must not make a partition start at
+/// its beginning which it or another session assigns a moment later.
+async fn note_initial_counts(
+    setup: &Setup,
+    finder: &StartFinder,
+    connection: &Arc<GroupConnection>,
+    mut counts: BTreeMap<TopicName, i32>,
+    metadata: &mut SessionMetadata,
+) -> Result<(), Error> {
+    counts.retain(|topic, _| !metadata.initial_partition_counts.contains_key(topic));
+    if setup.spec.auto_offset_reset != OffsetReset::Latest || counts.is_empty() {
+        return Ok(());
+    }
+    let all = Partitions::all_of(&counts);
+    let committed = finder.committed(connection, &all).await?.valid;
+    let registry = &setup.env.registry;
+    let remembered = registry.remembered_partitions(&setup.spec.group_id);
+    let begun = registry.partitions_begun_with_latest(&setup.spec.group_id);
+    for at in all.iter() {
+        if (committed.contains(&at) || remembered.contains(&at)) && !begun.contains(&at) {
+            counts.insert(at.topic, 0);
+        }
+    }
+    metadata.initial_partition_counts.extend(counts);
+    Ok(())
 }
 
 /// Returns the revision of a new assignment. Clients see it as the generation, so it must be higher
@@ -207,13 +239,14 @@ async fn await_generation(connection: &GroupConnection, deadline: Deadline) -> R
     Err(Error::Rebalancing)
 }
 
-/// Returns those of the partitions that exist. Only a consumer instance of the REST Proxy can name a
-/// topic before it exists, as it can on the servers that Sluice replaces.
+/// Returns those of the partitions that exist, and the partition counts of their topics. Only a consumer
+/// instance of the REST Proxy can name a topic before it exists, as it can on the servers that Sluice
+/// replaces.
 async fn existing_partitions(
     setup: &Setup,
     partitions: &Partitions,
     deadline: Deadline,
-) -> Result<Partitions, Error> {
+) -> Result<(Partitions, BTreeMap<TopicName, i32>), Error> {
     let topics: Vec<TopicName> = partitions.topics().keys().cloned().collect();
     let identity = setup.kafka_identity();
     let kafka = &setup.env.kafka;
@@ -236,10 +269,11 @@ async fn existing_partitions(
     if !beyond.is_empty() {
         return Err(Error::PartitionNotFound(beyond));
     }
-    let existing = partitions
+    let existing: Partitions = partitions
         .iter()
-        .filter(|at| counts.contains_key(&at.topic));
-    Ok(existing.collect())
+        .filter(|at| counts.contains_key(&at.topic))
+        .collect();
+    Ok((existing, counts))
 }
 
 /// Returns start overrides for the partitions without a committed offset. A manually assigned

@@ -1,5 +1,6 @@
 //! Gives the sessions of this node access to the registry.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use sluice_actors::{ClaimStatus, SessionRegistry, SessionRegistryError};
 use sluice_kafka::SessionMetadata;
 use sluice_raft::{Command, CommandOutcome, RegistryHandle, Session, SessionView};
 use sluice_types::{
-    Claim, GroupId, KnownTopics, NewSubscription, PartitionMap, Partitions, SeekSeq, StartOverride,
-    Timestamp,
+    Claim, GroupId, KnownTopics, NewSubscription, OffsetReset, PartitionMap, Partitions, SeekSeq,
+    StartOverride, Timestamp, TopicName,
 };
 
 use crate::identity::NodeIdentity;
@@ -150,6 +151,23 @@ impl SessionRegistry for ClusterSessionRegistry {
     fn remembered_partitions(&self, group: &GroupId) -> Arc<Partitions> {
         let remembered = self.registry.remembered_group(group);
         remembered.map(|it| it.partitions).unwrap_or_default()
+    }
+
+    fn partitions_begun_with_latest(&self, group: &GroupId) -> Partitions {
+        let mut begun = Partitions::new();
+        for session in self.registry.list(Some(group), None, usize::MAX) {
+            if session.spec.auto_offset_reset != OffsetReset::Latest {
+                continue;
+            }
+            let counts: BTreeMap<TopicName, i32> = (&session.initial_partition_counts).into();
+            begun.extend(Partitions::all_of(&counts).iter());
+            for (at, start) in session.start_overrides.iter() {
+                if start.commit_at_write.is_none() {
+                    begun.insert(at);
+                }
+            }
+        }
+        begun
     }
 
     async fn remember_partitions(

@@ -336,6 +336,18 @@ impl Caller {
         self.is_allowed(|identity| name == Some(&identity.principal().name))
     }
 
+    /// Returns whether the caller is a Kafka login, and not this Kafka user. Tokens with one name and
+    /// other claims are one principal, but Kafka may give them different ACLs.
+    pub fn is_other_login(&self, user: Option<&KafkaUserName>) -> bool {
+        self.has_kafka_login() && self.kafka_user() != user
+    }
+
+    /// Returns whether something that a principal has done as a Kafka user is the caller's own. What
+    /// has no known user is never a login's own.
+    pub fn owns(&self, principal: Option<&PrincipalName>, user: Option<&KafkaUserName>) -> bool {
+        self.is_principal(principal) && !self.is_other_login(user)
+    }
+
     /// Returns the decision of the rules. Without rules, and while they are only observed,
     /// everything is allowed.
     fn is_allowed(&self, decide: impl FnOnce(&Identity) -> bool) -> bool {

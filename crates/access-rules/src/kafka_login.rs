@@ -219,6 +219,20 @@ mod tests {
     }
 
     #[test]
+    fn a_login_owns_only_what_has_its_kafka_user() {
+        let login = alice(&Rules::of_kafka_logins()).unwrap();
+        let name = login.principal().map(|it| &it.name);
+        let other = KafkaUserName::of_login("other");
+        assert!(login.owns(name, login.kafka_user()));
+        assert!(!login.owns(name, Some(&other)));
+        assert!(!login.owns(name, None));
+
+        let with_key = Caller::for_tests("billing", "");
+        assert!(with_key.owns(with_key.principal().map(|it| &it.name), Some(&other)));
+        assert!(!with_key.owns(name, None));
+    }
+
+    #[test]
     fn a_login_sees_a_topic_only_as_far_as_its_acl_allows() {
         let topic = "orders".parse().unwrap();
         let allowed = |caller: &Caller, acl| {

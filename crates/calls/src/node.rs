@@ -123,10 +123,13 @@ fn explain_end(
         return problem;
     }
     let last = state.monitor.events().latest_of(id);
-    let Some(end) = last.filter(|it| it.is_end() && caller.is_principal(it.principal.as_ref()))
-    else {
+    let Some(end) = last.filter(|it| it.is_end()) else {
         return problem;
     };
+    let user = end.reading.as_ref().and_then(|it| it.kafka_user.as_ref());
+    if !caller.owns(end.principal.as_ref(), user) {
+        return problem;
+    }
     problem.detail = format!("This consumer has ended. {} Subscribe again.", end.detail).into();
     problem
         .with("reason", end.reason.as_str())

@@ -82,9 +82,22 @@ pub(crate) async fn serve_scoped<I: Input, T: Redact + Serialize>(
     .await
 }
 
+fn owns_session(team: &Caller, session: &RecentSession) -> bool {
+    team.owns(
+        session.principal.as_ref(),
+        session.reading.kafka_user.as_ref(),
+    )
+}
+
+/// Only the end of a session names its Kafka user, so the ACLs decide about a login's other events.
+fn owns_event(team: &Caller, event: &Event) -> bool {
+    let user = event.reading.as_ref().and_then(|it| it.kafka_user.as_ref());
+    team.owns(event.principal.as_ref(), user)
+}
+
 /// Returns whether the access rules let a team see a session, and therefore end it and reset its offsets.
 pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
-    if team.is_principal(session.principal.as_ref()) {
+    if owns_session(team, session) {
         return true;
     }
     // Nothing shows to which of the teams that share a group such a session belongs.
@@ -102,8 +115,7 @@ pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
 /// Returns whether Kafka's ACLs also decide if a team sees a session: it runs as another Kafka user.
 fn needs_acls(team: &Caller, session: &RecentSession) -> bool {
     let kafka_user = session.reading.kafka_user.as_ref();
-    !team.is_principal(session.principal.as_ref())
-        && team.kafka_user().is_some_and(|own| kafka_user != Some(own))
+    !owns_session(team, session) && team.kafka_user().is_some_and(|own| kafka_user != Some(own))
 }
 
 /// Returns whether a team may see a member of a group that is not a session, with its address.
@@ -266,8 +278,7 @@ impl Scope {
         }
         monitor.events().latest_of(id).is_some_and(|last| {
             let ended = RecentSession::of_end(&last);
-            self.is_principal(last.principal.as_ref())
-                || ended.is_some_and(|ended| self.team_sees(team, &ended))
+            owns_event(team, &last) || ended.is_some_and(|ended| self.team_sees(team, &ended))
         })
     }
 
@@ -471,7 +482,11 @@ impl Scope {
     }
 
     pub(crate) async fn retain_workers(&self, name: &QueueName, workers: &mut Vec<Worker>) {
-        let is_own = |worker: &Worker| self.is_principal(worker.id.principal.as_ref());
+        let Some(team) = &self.team else {
+            return;
+        };
+        // The Kafka user of a worker is not known.
+        let is_own = |worker: &Worker| team.owns(worker.id.principal.as_ref(), None);
         if !workers.iter().all(is_own) && !self.sees_workers(name).await {
             workers.retain(is_own);
         }
@@ -584,7 +599,7 @@ impl Scope {
         let Some(team) = &self.team else {
             return Ok(true);
         };
-        let is_own = self.is_principal(event.principal.as_ref());
+        let is_own = owns_event(team, event);
         Ok(match kinds::subject_of(event) {
             Subject::Session(_) | Subject::Group if is_own => true,
             // The session may have read other topics then, or another one may have had its id.

@@ -75,6 +75,25 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
         expect_denied(client.subscribe(&subscription).await);
     }
 
+    let stranger = clients(json!({"sub": "ann", "azp": unique("stranger")}));
+    let expect_no_names = async || {
+        for client in &stranger {
+            for list in ["consumers", "events", "groups", "alerts"] {
+                let path = format!("/api/{list}");
+                let listed = client.call(Method::GET, &path, ()).await.expect(200);
+                assert!(!listed.text.contains(&team), "{path}: {}", listed.text);
+            }
+            for (method, action) in [(Method::GET, "details"), (Method::POST, "end")] {
+                let path = format!("/api/consumers/worker/{action}");
+                let hidden = client.call(method, &path, ()).await;
+                hidden.expect_problem(404, "consumer_not_found");
+            }
+        }
+    };
+    expect_no_names().await;
+    let own = billing[0].call(Method::GET, "/api/consumers", ()).await;
+    assert_eq!(own.expect(200)["consumers"][0]["group_id"], team);
+
     let [renewed, _] = clients(json!({"sub": "ann", "azp": team, "jti": "2"}));
     produce(&renewed, &team).await.expect(200);
     let polled = poll(&renewed).await.expect(200);

@@ -5,6 +5,8 @@ use sluice_api_types::sessions::{
     ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
 };
 use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
+use sluice_kafka::accounts::GroupAcl;
+use sluice_kafka::admin::Admin;
 use sluice_monitor::RecentSession;
 use sluice_types::AdminRight;
 
@@ -111,11 +113,37 @@ impl OwnerCall for Delete {
         {
             return Err(Error::ConsumerNotFound.into());
         }
+        let user = here.target.spec.kafka_user.as_ref();
+        if matches!(here.to, SessionToDelete::Own(_)) && here.call.caller().is_other_login(user) {
+            let admin = Admin {
+                kafka: &here.node.kafka,
+                identity: here.call.caller().kafka_identity(),
+                deadline: here.call.deadline(),
+            };
+            match require_acls_to_consume(&admin, RecentSession::of(here.target)).await {
+                Err(sluice_kafka::Error::AccessDenied(_)) => {
+                    return Err(Error::ConsumerNotFound.into());
+                }
+                checked => checked?,
+            }
+        }
         let ownership = &here.node.ownership;
         let deleting =
             ownership.delete_session(here.target.clone(), self.0.clone(), here.call.deadline());
         Ok(deleting.await?)
     }
+}
+
+/// Checks that a token with other claims than those of a session could consume the same records.
+async fn require_acls_to_consume(
+    admin: &Admin<'_>,
+    session: RecentSession,
+) -> Result<(), sluice_kafka::Error> {
+    admin
+        .require_group_acl(&session.group, GroupAcl::Read)
+        .await?;
+    let topics = Vec::from_iter(session.reading.topics);
+    admin.require_read_acl(&topics).await
 }
 
 operation! {

@@ -253,7 +253,9 @@ impl<H: SessionHost> Core<H> {
     /// exist for the caller. Returns whether there are any. When each of them ends, there is a
     /// [change](Self::local_changes).
     pub(super) fn cancel_subscribes(&self, id: &ConsumerId, caller: &Caller) -> bool {
-        let can_see = |spec: &_| caller.can_see(id, spec);
+        let can_see = |spec: &SessionSpec| {
+            caller.can_see(id, spec) && !caller.is_other_login(spec.kafka_user.as_ref())
+        };
         self.pending_subscribes.cancel(id, can_see)
     }
 

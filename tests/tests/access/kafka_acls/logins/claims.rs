@@ -73,6 +73,8 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
         let described = client.describe("worker").await;
         described.expect_problem(404, "consumer_not_found");
         expect_denied(client.subscribe(&subscription).await);
+        let deleted = client.delete("worker").await;
+        deleted.expect_problem(404, "consumer_not_found");
     }
 
     let stranger = clients(json!({"sub": "ann", "azp": unique("stranger")}));
@@ -109,6 +111,14 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
     promoted.subscribe(resumption).await.expect(200);
     produce(&promoted, &team).await.expect(200);
     assert_eq!(poll(&promoted).await.expect(200).records()[0]["offset"], 3);
+
+    // Its ACLs let the token with the former claims delete the session.
+    renewed.delete("worker").await.expect(204);
+    expect_no_names().await;
+    for client in &stranger {
+        let ended = poll(client).await.expect_problem(404, "consumer_not_found");
+        assert_eq!(ended["reason"], Value::Null);
+    }
 
     let node = node_builder(&kafka).await;
     let node = node.env("SLUICE_ACCESS__KAFKA_TOKEN_CLAIM", "azp");

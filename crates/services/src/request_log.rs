@@ -21,7 +21,7 @@ use sluice_access_rules::Caller;
 use sluice_config::LimitSettings;
 use sluice_kafka::RecordOutcome;
 use sluice_runtime::{Budget, BudgetExhausted, Reservation};
-use sluice_types::{PrincipalName, TopicName};
+use sluice_types::{KafkaUserName, PrincipalName, TopicName};
 use tokio::time::Instant;
 
 /// The limit on how long the result of a finished produce request is kept.
@@ -53,6 +53,7 @@ struct RequestEntries {
 struct RequestEntry {
     /// Who sent the request; `None` without access rules.
     principal: Option<PrincipalName>,
+    kafka_user: Option<KafkaUserName>,
     memory: Reservation,
     status: RequestStatus,
 }
@@ -113,6 +114,7 @@ impl RequestLog {
         let memory = share.try_reserve(memory_of(records))?;
         let entry = RequestEntry {
             principal: caller.principal().map(|principal| principal.name.clone()),
+            kafka_user: caller.kafka_user().cloned(),
             memory,
             status: RequestStatus::Pending,
         };
@@ -125,11 +127,11 @@ impl RequestLog {
     }
 
     /// Returns the status of a request; `None` if it is unknown, if its result is no longer kept,
-    /// or if another principal has sent it.
+    /// or if another principal or another Kafka login has sent it.
     pub fn status(&self, number: u64, caller: &Caller) -> Option<RequestStatus> {
         let entries = self.lock();
         let entry = entries.by_number.get(&number)?;
-        let is_own = caller.is_principal(entry.principal.as_ref());
+        let is_own = caller.owns(entry.principal.as_ref(), entry.kafka_user.as_ref());
         is_own.then(|| entry.status.clone())
     }
 

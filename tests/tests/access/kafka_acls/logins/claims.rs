@@ -120,6 +120,15 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
         assert_eq!(ended["reason"], Value::Null);
     }
 
+    let record = json!({"records": [{"value": 1}]});
+    let accepted = renewed.produce(&team, &[("async", "true")], record).await;
+    let accepted = accepted.expect(202);
+    let status = format!("/api/produce/status/{}", accepted.str_field("requestId"));
+    for (own, other) in billing.iter().zip(&stranger) {
+        own.call(Method::GET, &status, ()).await.expect(200);
+        other.call(Method::GET, &status, ()).await.expect(404);
+    }
+
     let node = node_builder(&kafka).await;
     let node = node.env("SLUICE_ACCESS__KAFKA_TOKEN_CLAIM", "azp");
     let node = node.start().await;

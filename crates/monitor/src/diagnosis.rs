@@ -16,6 +16,8 @@ const REBALANCE_TIME: Duration = Duration::from_secs(10);
 /// What a diagnosis is made from.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Symptoms<'a> {
+    /// Whether its node reaches Kafka, but has no valid password or token of its Kafka login.
+    pub(crate) lacks_login: bool,
     pub(crate) lacks_kafka: bool,
     pub(crate) kafka_error: Option<&'a str>,
     /// How many polls newer ones have replaced, if the last time was recently.
@@ -53,7 +55,12 @@ pub(crate) struct Symptoms<'a> {
 
 pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
     let stands_for = seen.not_polled_for.min(seen.no_commit_for);
-    let (cause, detail) = if seen.lacks_kafka {
+    // A token that expires between two polls is no fault while Kafka still serves the session.
+    let is_unserved = seen.lacks_kafka || seen.kafka_error.is_some();
+    let (cause, detail) = if seen.lacks_login && is_unserved {
+        let detail = "The session's Kafka login has expired or is missing. It continues when its client polls with a valid token or password.";
+        (Cause::NotPolling, detail.to_owned())
+    } else if seen.lacks_kafka {
         let detail = "Kafka is unreachable from the node that runs this session.";
         (Cause::KafkaUnreachable, detail.to_owned())
     } else if let Some(error) = seen.kafka_error {
@@ -211,6 +218,19 @@ mod tests {
             add(&mut seen);
             assert_eq!(cause(&seen), Some(expected));
         }
+    }
+
+    #[test]
+    fn an_expired_login_is_not_blamed_on_kafka() {
+        let mut seen = Symptoms {
+            lacks_login: true,
+            ..Symptoms::default()
+        };
+        assert!(diagnose(&seen).is_none(), "Kafka still serves it");
+        seen.lacks_kafka = true;
+        let diagnosis = diagnose(&seen).unwrap();
+        assert_eq!(diagnosis.cause, Cause::NotPolling);
+        assert!(diagnosis.detail.contains("login has expired"));
     }
 
     #[test]

@@ -79,7 +79,11 @@ impl Monitor {
         let superseded = requests
             .iter()
             .filter(|it| it.error.as_deref() == Some("superseded") && it.last_at > recent);
+        let login = session.spec.kafka_user.as_ref().filter(|it| it.is_login());
+        let has_credentials = login.is_none() || self.parts.kafka.accounts.login(login).is_ok();
         let mut seen = Symptoms {
+            // No client can renew its login while Kafka is unreachable.
+            lacks_login: !has_credentials && self.reaches_kafka(),
             lacks_kafka: !status.reaches_kafka || !self.reaches_kafka(),
             kafka_error: status.kafka_error.as_deref(),
             superseded: superseded.map(|it| it.count).sum(),

@@ -10,8 +10,9 @@ use sluice_calls::problem::body_too_large;
 use sluice_cluster::sessions::ServedBy;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
+use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::{Fingerprint, KeyHash, KeyedRequest, LaneName, TransactionRequest};
-use sluice_kafka::{Compression, Error, ProduceRequest, RecordMetadata};
+use sluice_kafka::{AclOperation, Compression, Error, ProduceRequest, RecordMetadata};
 use sluice_runtime::work;
 use sluice_types::{Limit, PrincipalName};
 use utoipa::IntoParams;
@@ -283,6 +284,22 @@ impl WriteOnce {
     }
 }
 
+/// Kafka does not see a replay, and the first request may have had a token with other claims.
+async fn require_write_acl(admin: &Admin<'_>, topics: &[&TopicName]) -> Result<(), Error> {
+    // Any other error would tell the client that its records are not stored.
+    let Ok(all) = admin.topic_acls(topics).await else {
+        let reason = "Kafka has not said whether the user may write to the topic";
+        return Err(Error::OutcomeUnknown(reason.to_owned()));
+    };
+    for (topic, acls) in topics.iter().zip(all) {
+        if !acls.allows(AclOperation::Write) && !acls.are_unknown() {
+            let acl = format!("Write on the topic {topic}");
+            return Err(admin.missing_acl(&acl).await);
+        }
+    }
+    Ok(())
+}
+
 impl OwnerCall for WriteOnce {
     const NAME: &'static str = "keys/write";
     const EFFECT: Effect = Effect::Write;
@@ -324,6 +341,14 @@ impl OwnerCall for WriteOnce {
             deadline,
         });
         let result = writing.await?;
+        if result.written_bytes.is_none() && caller.has_kafka_login() {
+            let admin = Admin {
+                kafka: &here.node.kafka,
+                identity: caller.kafka_identity(),
+                deadline,
+            };
+            require_write_acl(&admin, &self.topic_names()).await?;
+        }
         let written_bytes = result.written_bytes.iter().flatten();
         for (of_topic, bytes) in records.topics.iter().zip(written_bytes) {
             let written = RecordCounts {

@@ -29,6 +29,27 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
     let kafka = start_kafka(&issuer).await;
     add_user(&kafka, "admin").await;
     let team = add_team(&kafka).await;
+    let viewer = unique("viewer");
+    for (user, operation, resource) in [
+        (&viewer, AclOperation::Describe, Resource::Topic(&team)),
+        (
+            &team,
+            AclOperation::Write,
+            Resource::TransactionalIdsWithPrefix("sluice"),
+        ),
+        (
+            &team,
+            AclOperation::Read,
+            Resource::GroupsWithPrefix("sluice:writer:"),
+        ),
+        (
+            &team,
+            AclOperation::Read,
+            Resource::Topic("__sluice-writers"),
+        ),
+    ] {
+        kafka.allow(user, &[operation], resource).await.unwrap();
+    }
     let builder = TestCluster::builder(&kafka.sasl_bootstrap()).nodes(2);
     let builder = SETTINGS
         .iter()
@@ -127,6 +148,22 @@ async fn a_token_gets_nothing_of_another_one_with_the_same_name_and_other_claims
     for (own, other) in billing.iter().zip(&stranger) {
         own.call(Method::GET, &status, ()).await.expect(200);
         other.call(Method::GET, &status, ()).await.expect(404);
+    }
+
+    let write_once = async |client: &ApiClient| {
+        let request = client.request(Method::POST, &format!("/api/topics/{team}/produce"));
+        let request = request.header("Idempotency-Key", "order-1");
+        let body = json!({"records": [{"value": 1}]});
+        client.send(request.json(&body)).await
+    };
+    eventually(DEADLINE, "the key is confirmed", async || {
+        write_once(&renewed).await.status() == Some(200)
+    })
+    .await;
+    let replayed = write_once(&promoted).await.expect(200);
+    assert_eq!(replayed.header("idempotent-replayed"), Some("true"));
+    for client in clients(json!({"sub": "ann", "azp": viewer})) {
+        expect_denied(write_once(&client).await);
     }
 
     let node = node_builder(&kafka).await;

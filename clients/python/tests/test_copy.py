@@ -63,7 +63,7 @@ def test_the_changes_of_a_record_are_written(node: Node, topic: str) -> None:
         del record.headers["b"]
         client.produce(topic, record, key_format="json")
     _, value, headers = stored(node, topic)[-1]
-    assert value == '{"b":3,"1":[0,1e2,"é\\"]"]}'
+    assert value == '{"b":3,"1":[-0,1e2,"é\\"]"]}'
     assert headers == [HEADERS[0], HEADERS[2]]
 
 

@@ -115,7 +115,7 @@ async fn a_group_whose_commits_have_expired_skips_nothing_until_it_is_deleted() 
 }
 
 #[tokio::test]
-async fn in_a_manual_assignment_only_partitions_that_had_no_commit_start_at_the_end() {
+async fn a_manual_assignment_skips_nothing_in_a_topic_whose_commit_has_expired() {
     let subscribed = TestTopic::create(1).await;
     let topic = TestTopic::create(2).await;
     let group = unique("group");
@@ -134,7 +134,7 @@ async fn in_a_manual_assignment_only_partitions_that_had_no_commit_start_at_the_
 
     let second = assign(&[0, 1]).await;
     let positions = topic.client().position(second.id()).await.expect(200);
-    assert_eq!(positions["offsets"][topic.name()], json!({"0": 0, "1": 3}));
+    assert_eq!(positions["offsets"][topic.name()], json!({"0": 0, "1": 0}));
     second.delete().await;
 }
 

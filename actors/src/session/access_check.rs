@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use sluice_kafka::Error;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{AccountLogin, RDKafkaErrorCode as Code};
+use sluice_kafka::{AclOperation, Error};
 use sluice_runtime::Deadline;
 use sluice_types::AssignmentMode;
 use tokio::time::Instant;
@@ -186,7 +186,7 @@ impl AccessCheck {
                 identity: setup.kafka_identity(),
                 deadline: Deadline::after(ACL_TIMEOUT),
             };
-            match admin.require_read_acl(&topics).await {
+            match admin.require_topic_acl(&topics, AclOperation::Read).await {
                 Err(refusal @ Error::AccessDenied(_)) => Ok(Some(refusal)),
                 checked => checked.map(|()| None),
             }

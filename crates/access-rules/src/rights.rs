@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use sluice_types::{
-    AdminRight, Filter, GroupId, KafkaUserName, Principal, QueueName, ReadFilter, Right, TopicName,
+    AdminRight, Filter, GroupAcl, GroupId, KafkaUserName, Principal, QueueName, ReadFilter, Right,
+    TopicName,
 };
 
 use crate::filter_rule::FilterRule;
@@ -24,6 +25,8 @@ pub struct RequiredRights<'a> {
     pub write: Vec<&'a TopicName>,
     /// The group in which records are consumed.
     pub group: Option<&'a GroupId>,
+    /// The ACL that a Kafka login needs on the [group or queue](Self::group_or_queue).
+    pub group_acl: GroupAcl,
     pub view_queue: Option<&'a QueueName>,
     /// The queue that is created, changed or deleted.
     pub manage_queue: Option<&'a QueueName>,

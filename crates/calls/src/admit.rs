@@ -4,7 +4,6 @@
 use std::ops::Deref;
 
 use sluice_access_rules::{Caller, RequiredRights};
-use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::Admin;
 use sluice_services::Services;
 use sluice_types::{ConsumerId, Limit};
@@ -12,8 +11,7 @@ use sluice_types::{ConsumerId, Limit};
 use crate::overload::Gate;
 use crate::problem::{Problem, invalid_field};
 use crate::{
-    Addressed, Call, Effect, LocalNode, OwnerCall, Recipient, RequestTimes, ServedCall, WhenBusy,
-    Work,
+    Addressed, Call, LocalNode, OwnerCall, Recipient, RequestTimes, ServedCall, WhenBusy, Work,
 };
 
 /// A call that this node has admitted. It cannot be changed, because its rights were checked for
@@ -62,27 +60,18 @@ pub struct Applicant<'a> {
 /// # Errors
 /// If the caller may not send the request, or this node is too busy for new work.
 pub async fn admit(gate: &mut Gate, applicant: &Applicant<'_>) -> Result<Option<Limit>, Problem> {
-    admit_with_acl(gate, applicant, GroupAcl::Describe).await
-}
-
-/// As [`admit`], for a request for which a Kafka login needs this ACL on the group.
-async fn admit_with_acl(
-    gate: &mut Gate,
-    applicant: &Applicant<'_>,
-    acl: GroupAcl,
-) -> Result<Option<Limit>, Problem> {
     let required = applicant.required;
     applicant.requester.note_rights(required);
     applicant.caller.check(required)?;
     refuse_reserved_topics(required)?;
     refuse_reserved_group(applicant.node, required)?;
     let refusal = gate.take_turn(applicant).await?;
-    require_group_acl(applicant, acl).await?;
+    require_group_acl(applicant).await?;
     Ok(refusal)
 }
 
 /// Asks Kafka about the group or queue of a request with a Kafka login, whose rights allow every name.
-async fn require_group_acl(applicant: &Applicant<'_>, acl: GroupAcl) -> Result<(), Problem> {
+async fn require_group_acl(applicant: &Applicant<'_>) -> Result<(), Problem> {
     let group = applicant.required.group_or_queue();
     let Some(group) = group.filter(|_| applicant.caller.has_kafka_login()) else {
         return Ok(());
@@ -92,6 +81,7 @@ async fn require_group_acl(applicant: &Applicant<'_>, acl: GroupAcl) -> Result<(
         identity: applicant.caller.kafka_identity(),
         deadline: applicant.times.work_deadline,
     };
+    let acl = applicant.required.group_acl;
     // Boxed, because the future would enlarge that of every request.
     Ok(Box::pin(admin.require_group_acl(group, acl)).await?)
 }
@@ -122,17 +112,7 @@ pub async fn admit_call<C: ServedCall>(
         required: &arguments.required_rights(to),
         session: to.consumer_id(),
     };
-    // A session keeps others from resetting or deleting its group, even if it never joins.
-    let acl = if C::EFFECT == Effect::Create {
-        GroupAcl::Read
-    } else {
-        GroupAcl::Describe
-    };
-    let refusal = admit_with_acl(gate, &applicant, acl).await?;
-    if acl == GroupAcl::Read {
-        // `Read` includes this unless it is denied. It comes second, so that a refusal names `Read`.
-        require_group_acl(&applicant, GroupAcl::Describe).await?;
-    }
+    let refusal = admit(gate, &applicant).await?;
     call.routed.refusal = refusal.or(call.routed.refusal);
     Ok(Admitted(addressed))
 }

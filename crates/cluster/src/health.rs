@@ -142,7 +142,8 @@ impl NodeHealth {
             Ok(()) => tracing::info!("kafka is reachable"),
             Err(error) => {
                 let cause = match error {
-                    Error::KafkaUnavailable(why) | Error::AccessDenied(why) => why,
+                    Error::KafkaUnavailable(why) => why,
+                    Error::AccessDenied(denial) => denial.to_string(),
                     other => other.to_string(),
                 };
                 tracing::warn!(

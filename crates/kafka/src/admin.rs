@@ -131,15 +131,17 @@ impl Admin<'_> {
     /// Returns all partitions of these topics. One request to Kafka covers them.
     ///
     /// # Errors
-    /// If a topic does not exist, or Kafka does not describe it.
-    pub async fn partitions_of<'a>(
+    /// If a topic does not exist, or Kafka does not describe it. A refusal names `operation`, which
+    /// the caller needs on the topics and which includes `Describe`.
+    pub async fn partitions_for<'a>(
         &self,
+        operation: AclOperation,
         topics: impl IntoIterator<Item = &'a TopicName>,
     ) -> Result<Partitions, Error> {
         let mut topics = Vec::from_iter(topics.into_iter().cloned());
-        let describing = self
-            .kafka
-            .describe_topics(&topics, &self.identity, self.deadline);
+        let describing =
+            self.kafka
+                .describe_topics_for(operation, &topics, &self.identity, self.deadline);
         let counts = describing.await?;
         topics.retain(|topic| !counts.contains_key(topic));
         if !topics.is_empty() {
@@ -166,13 +168,10 @@ impl Admin<'_> {
         }
     }
 
-    /// Returns the refusal for a user that lacks an ACL, such as `Read on the group billing`.
-    pub async fn missing_acl(&self, acl: &str) -> Error {
+    /// Returns the refusal for a user that lacks an ACL.
+    pub async fn missing_acl(&self, acl: NeededAcl) -> Error {
         match self.kafka.accounts.get(&self.identity).await {
-            Ok(account) => {
-                let reason = format!("{} lacks the ACL {acl}", account.cluster().user());
-                Error::AccessDenied(reason)
-            }
+            Ok(account) => Error::AccessDenied(account.cluster().user().lacks(acl)),
             Err(error) => error,
         }
     }
@@ -219,8 +218,10 @@ impl Admin<'_> {
         &self,
         topics: Vec<TopicName>,
     ) -> Result<BTreeMap<TopicName, Vec<PartitionMetadata>>, Error> {
-        self.run(move |cluster, deadline| cluster.describe_partitions(&topics, deadline))
-            .await
+        self.run(move |cluster, deadline| {
+            cluster.describe_partitions(AclOperation::Describe, &topics, deadline)
+        })
+        .await
     }
 
     /// Returns where the logs begin and end for `read_committed`. Partitions without a leader are
@@ -432,6 +433,18 @@ impl Admin<'_> {
     /// # Errors
     /// If Kafka refuses the request or does not respond in time, or the broker is the embedded one.
     pub async fn describe_groups(&self, ids: Vec<GroupId>) -> Result<Vec<GroupDescription>, Error> {
+        self.describe_groups_for(AclOperation::Describe, ids).await
+    }
+
+    /// Does the same before an operation that includes `Describe`, which a refusal then names.
+    ///
+    /// # Errors
+    /// As [`describe_groups`](Self::describe_groups).
+    pub async fn describe_groups_for(
+        &self,
+        operation: AclOperation,
+        ids: Vec<GroupId>,
+    ) -> Result<Vec<GroupDescription>, Error> {
         self.require_real_broker("describe groups")?;
         if ids.is_empty() {
             return Ok(Vec::new());
@@ -440,7 +453,7 @@ impl Admin<'_> {
             let ids: Vec<&str> = ids.iter().map(GroupId::as_str).collect();
             let groups = ffi::describe_groups(cluster.native(), &ids, deadline.remaining());
             let error = |code| {
-                let needed = NeededAcl::group(AclOperation::Describe, ids.join(" or "));
+                let needed = NeededAcl::group(operation, ids.join(" or "));
                 cluster.user().error(code, [needed])
             };
             let groups = groups.map_err(error)?.into_iter();

@@ -2,7 +2,7 @@
 
 use sluice_types::{KafkaUserName, Limit, Offset, Partitions, TopicName, TopicPartition};
 
-use crate::{Feature, RecordError};
+use crate::{Denial, Feature, RecordError};
 
 /// Why a Kafka client did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +72,7 @@ pub enum Error {
     },
     /// Kafka refuses access, because of its ACLs or of the credentials of this node.
     #[error("kafka refuses access: {0}")]
-    AccessDenied(String),
+    AccessDenied(Denial),
     /// No broker can be reached, or none that can process the request.
     #[error("kafka cannot be reached: {0}")]
     KafkaUnavailable(String),

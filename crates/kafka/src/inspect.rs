@@ -403,7 +403,7 @@ impl Admin<'_> {
         let request = names.iter().fold(request, |it, name| it.text(name));
         let include_synonyms = false;
         let request = request.boolean(include_synonyms);
-        let needed = NeededAcl::Cluster(AclOperation::DescribeConfigs);
+        let needed = NeededAcl::cluster(AclOperation::DescribeConfigs);
         self.call_with_acl(Some(broker), request, Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let _results = it.count()?;

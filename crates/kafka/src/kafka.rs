@@ -19,7 +19,7 @@ use crate::client::{
     member_timeout,
 };
 use crate::member::ignore_refusal;
-use crate::{Config, Error, Feature, LostCommits};
+use crate::{AclOperation, Config, Error, Feature, LostCommits};
 
 /// How long a broker may take to answer a check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,9 +92,26 @@ impl Kafka {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicName, i32>, Error> {
-        self.accounts.breaker().check()?;
-        self.partition_counts(topics.to_vec(), identity, deadline)
+        self.describe_topics_for(AclOperation::Describe, topics, identity, deadline)
             .await
+    }
+
+    /// Does the same before an operation that includes `Describe`, which a refusal then names.
+    ///
+    /// # Errors
+    /// As [`describe_topics`](Self::describe_topics).
+    pub async fn describe_topics_for(
+        &self,
+        operation: AclOperation,
+        topics: &[TopicName],
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> Result<BTreeMap<TopicName, i32>, Error> {
+        self.accounts.breaker().check()?;
+        let topics = topics.to_vec();
+        let request =
+            move |cluster: &KafkaCluster| cluster.describe_topics_for(operation, &topics, deadline);
+        self.run(identity, request).await?
     }
 
     /// Returns the same as [`describe_topics`](Self::describe_topics), and also the ids of the
@@ -112,7 +129,9 @@ impl Kafka {
         if topics.is_empty() {
             return Ok(KnownTopics::default());
         }
-        let counts = self.describe_topics(topics, identity, deadline).await?;
+        let counts = self
+            .describe_topics_for(AclOperation::Read, topics, identity, deadline)
+            .await?;
         let mut described = KnownTopics::with_partition_counts(&counts);
         let found = counts.into_keys().collect();
         // If they are not known now, the first owner gets them.

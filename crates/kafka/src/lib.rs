@@ -40,10 +40,10 @@ use sluice_librdkafka as _;
 
 pub use admin::AclOperation;
 pub use client::{
-    Feature, InvalidKeystore, InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers,
-    NodeCredentials, SeekTarget, check_login, check_property, consumer_bytes, consumer_count,
-    exit_without_cleanup, keystore_chain, limit_consumer_memory, limit_descriptors,
-    limit_retained_memory,
+    Denial, Feature, InvalidKeystore, InvalidProperty, KafkaCredentials, KafkaUsers, NeededAcl,
+    NeededResource, NoKafkaUsers, NodeCredentials, SeekTarget, check_login, check_property,
+    consumer_bytes, consumer_count, exit_without_cleanup, keystore_chain, limit_consumer_memory,
+    limit_descriptors, limit_retained_memory,
 };
 pub use config::Config;
 pub use conflicts::{PropertyConflict, find_property_conflict};

@@ -9,10 +9,10 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::Deadline;
 use sluice_types::{Offset, Offsets, Partition, PartitionMap, Timestamp, TopicPartition};
 
-use crate::Error;
 use crate::admin::Admin;
 use crate::client::KafkaCluster;
 use crate::client::ffi::{Request, Response};
+use crate::{AclOperation, Error};
 
 const FETCH: i16 = 1;
 /// The first version in which Kafka returns batches with zstd (KIP-110).
@@ -100,7 +100,8 @@ fn find_leaders(
 ) -> Result<PartitionMap<i32>, Error> {
     let topics = BTreeSet::from_iter(positions.iter().map(|it| it.partition.topic.clone()));
     let mut leaders = PartitionMap::new();
-    for (topic, partitions) in cluster.describe_partitions(&Vec::from_iter(topics), deadline)? {
+    let topics = Vec::from_iter(topics);
+    for (topic, partitions) in cluster.describe_partitions(AclOperation::Read, &topics, deadline)? {
         for described in partitions {
             let at = TopicPartition {
                 topic: topic.clone(),

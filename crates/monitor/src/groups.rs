@@ -681,7 +681,7 @@ mod tests {
         let unknown = GroupLag::unknown(&Error::KafkaTimeout, false);
         assert_eq!((unknown.records(), unknown.millis()), (None, None));
         assert_eq!(unknown.part_of_total(), None);
-        let denied = Error::AccessDenied(String::new());
+        let denied = Error::AccessDenied(sluice_kafka::Denial::Other(String::new()));
         let parts = [true, false].map(|it| GroupLag::unknown(&denied, it).part_of_total());
         assert_eq!(parts, [None, Some(0)]);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sluice_kafka::Error;
+use sluice_kafka::{Denial, Error};
 use sluice_types::GroupId;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ pub(crate) struct LagDenials(BTreeMap<GroupId, (Error, Instant)>);
 impl LagDenials {
     /// Notes why a group without sessions was not measured. Only a missing ACL is remembered.
     pub(crate) fn note(&mut self, group: &GroupId, error: &Error, now: Instant) {
-        if error.is_missing_acl() {
+        if matches!(error, Error::AccessDenied(Denial::MissingAcl { .. })) {
             self.0.insert(group.clone(), (error.clone(), now));
         }
     }
@@ -36,6 +36,8 @@ impl LagDenials {
 
 #[cfg(test)]
 mod tests {
+    use sluice_kafka::{AclOperation, NeededAcl};
+
     use super::*;
 
     #[test]
@@ -48,13 +50,15 @@ mod tests {
             denials.expire(start + Duration::from_secs(seconds), |_| has_sessions);
             denials.get(&group)
         };
-        let reason = "the user node lacks the ACL Describe on the group billing";
-        let denied = Error::AccessDenied(reason.to_owned());
+        let denied = Error::AccessDenied(Denial::MissingAcl {
+            user: "the user node".into(),
+            acl: NeededAcl::group(AclOperation::Describe, &group),
+        });
         assert_eq!(remembered(&denied, 3_599, false).as_ref(), Some(&denied));
         assert_eq!(remembered(&denied, 3_600, false), None);
         assert_eq!(remembered(&denied, 0, true), None);
 
-        let wrong_password = Error::AccessDenied("authentication failed".to_owned());
+        let wrong_password = Error::AccessDenied(Denial::Other("authentication failed".to_owned()));
         assert_eq!(remembered(&wrong_password, 0, false), None);
         assert_eq!(remembered(&Error::KafkaTimeout, 0, false), None);
     }

@@ -28,7 +28,7 @@ use async_trait::async_trait;
 use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{
-    Compression, Error as KafkaError, FetchedPartitions, Followed, Kafka, NewRecord,
+    AclOperation, Compression, Error as KafkaError, FetchedPartitions, Followed, Kafka, NewRecord,
     ProducerConfig, ReadPattern, Record, RecordWriter, WantedOffsets,
 };
 use sluice_runtime::Deadline;
@@ -211,7 +211,12 @@ impl Storage for KafkaStorage {
         let identity = KafkaIdentity::NODE;
         let (ids, counts) = tokio::try_join!(
             kafka.topic_ids(topics.clone(), &identity),
-            kafka.describe_topics(&topics, &identity, Deadline::after(TIMEOUT)),
+            kafka.describe_topics_for(
+                AclOperation::Read,
+                &topics,
+                &identity,
+                Deadline::after(TIMEOUT)
+            ),
         )?;
         let shapes = counts.into_iter().map(|(topic, count)| {
             let shape = TopicShape {

@@ -61,7 +61,7 @@ pub use queue::{QueueGroup, QueueOrder, QueueSpec, QueueStart, StartPoint};
 pub use queue_name::{InvalidQueueName, QueueName};
 pub use record::{HeaderRef, OwnedRecord, RecordHeaders, RecordRef};
 pub use retry_policy::{MaxDeliveries, RetryPolicy};
-pub use right::{AdminRight, Right};
+pub use right::{AdminRight, GroupAcl, Right};
 pub use schema_ref::{InvalidSchemaRef, SchemaId, SchemaRef, SchemaReference};
 pub use since::{Since, in_lowest_version, in_version};
 pub use spec::{

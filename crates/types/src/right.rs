@@ -95,3 +95,16 @@ impl fmt::Display for Right {
         }
     }
 }
+
+/// The ACL that a Kafka user needs on a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum GroupAcl {
+    /// The default, so that a request that needs less has to say so. Even a session that never joins
+    /// keeps others from resetting or deleting its group.
+    #[default]
+    Read,
+    Describe,
+    /// `Describe` is enough, but a refusal names `Read`, which the next request needs.
+    DescribeBeforeRead,
+    Delete,
+}

@@ -23,7 +23,7 @@
 //! | feature | runs as | what protects it |
 //! |---|---|---|
 //! | sessions, writes, streams, newest records, `POST /consume` | the user | Nothing is shared between users. Sessions and streams fetch ahead, so they ask for their topics' ACLs at least every 30 s. |
-//! | any request that names a group or a queue | | Kafka is asked for `Describe` on the group, and for `Read` before a session is created, every 20 s. |
+//! | any request that names a group or a queue | | Kafka is asked for the ACL that the request needs on the group, every 20 s. |
 //! | queues | the node | Kafka is asked for the user's ACLs on the group and the topics, every 5 s for a worker. |
 //! | lag, backlog and alerts of groups | a session's user, or else the node | Each request asks whether the user may describe the group and its topics. |
 //! | lists of sessions, events and workers | the node | A user sees its own, the sessions whose group and topics it may read, and the events of queues that it may describe. |

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use sluice_cluster::sessions;
 use sluice_kafka::Error;
-use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::Admin;
 use sluice_raft::{Command, CommandOutcome};
-use sluice_types::KafkaIdentity;
+use sluice_types::{GroupAcl, KafkaIdentity};
 
 use super::groups::group_in_path;
 use super::scope::Scope;
@@ -47,6 +46,7 @@ impl Input for DeletedGroup {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             group: Some(&self.0),
+            group_acl: GroupAcl::Delete,
             ..RequiredRights::default()
         }
     }

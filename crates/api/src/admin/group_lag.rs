@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use sluice_api_types::admin::{GroupLag, GroupLagQuery};
-use sluice_kafka::LagRequest;
+use sluice_kafka::{AclOperation, LagRequest, NeededAcl, NeededResource};
 use sluice_types::Offsets;
 
 use super::groups::group_in_path;
@@ -113,8 +113,9 @@ async fn known_topics(
         let existing = match admin.partitions(topics.into_iter().collect()).await {
             // Kafka's refusal would name a topic that neither the request nor Kafka has named.
             Err(sluice_kafka::Error::AccessDenied(_)) => {
-                let acl = format!("Describe on a topic of the group {group}");
-                return Err(admin.missing_acl(&acl).await.into());
+                let topic = NeededResource::TopicOfGroup(group.clone());
+                let acl = NeededAcl::new(AclOperation::Describe, topic);
+                return Err(admin.missing_acl(acl).await.into());
             }
             existing => existing?,
         };

@@ -12,7 +12,7 @@ use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::{Fingerprint, KeyHash, KeyedRequest, LaneName, TransactionRequest};
-use sluice_kafka::{AclOperation, Compression, Error, ProduceRequest, RecordMetadata};
+use sluice_kafka::{AclOperation, Compression, Denial, Error, ProduceRequest, RecordMetadata};
 use sluice_runtime::work;
 use sluice_types::{Limit, PrincipalName};
 use utoipa::IntoParams;
@@ -284,20 +284,13 @@ impl WriteOnce {
     }
 }
 
-/// Kafka does not see a replay, and the first request may have had a token with other claims.
-async fn require_write_acl(admin: &Admin<'_>, topics: &[&TopicName]) -> Result<(), Error> {
-    // Any other error would tell the client that its records are not stored.
-    let Ok(all) = admin.topic_acls(topics).await else {
-        let reason = "Kafka has not said whether the user may write to the topic";
-        return Err(Error::OutcomeUnknown(reason.to_owned()));
-    };
-    for (topic, acls) in topics.iter().zip(all) {
-        if !acls.allows(AclOperation::Write) && !acls.are_unknown() {
-            let acl = format!("Write on the topic {topic}");
-            return Err(admin.missing_acl(&acl).await);
-        }
+/// Any other error than a refusal would tell the client that its records are not stored.
+fn replay_error(error: Error) -> Error {
+    if matches!(error, Error::AccessDenied(Denial::MissingAcl { .. })) {
+        return error;
     }
-    Ok(())
+    let reason = "Kafka has not said whether the user may write to the topic";
+    Error::OutcomeUnknown(reason.to_owned())
 }
 
 impl OwnerCall for WriteOnce {
@@ -347,7 +340,10 @@ impl OwnerCall for WriteOnce {
                 identity: caller.kafka_identity(),
                 deadline,
             };
-            require_write_acl(&admin, &self.topic_names()).await?;
+            // Kafka does not see a replay, and the first request may have had a token with other claims.
+            let topics = Vec::from_iter(self.topic_names().into_iter().cloned());
+            let checking = admin.require_topic_acl(&topics, AclOperation::Write);
+            checking.await.map_err(replay_error)?;
         }
         let written_bytes = result.written_bytes.iter().flatten();
         for (of_topic, bytes) in records.topics.iter().zip(written_bytes) {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use sluice_cluster::queues::PutMode;
-use sluice_kafka::Error as KafkaError;
 use sluice_kafka::client::{LogBounds, require_all};
+use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_types::{Offsets, PartitionMap, QueueGroup, QueueSpec, QueueStart, StartPoint};
 
 use crate::prelude::*;
@@ -98,7 +98,7 @@ async fn find_offsets(
     topics: &BTreeSet<TopicName>,
 ) -> Result<Offsets, Problem> {
     let admin = request.admin();
-    let partitions = admin.partitions_of(topics).await?;
+    let partitions = admin.partitions_for(AclOperation::Read, topics).await?;
     let mut given = given.clone();
     given.retain(|at, _| topics.contains(&at.topic));
     let unknown: Partitions = given

@@ -7,8 +7,8 @@
 //! | does not hold, although it is a member | left to the partition's owner, and refused unless the group has it or it is a [leftover](leftovers) |
 
 use sluice_actors::{AnsweredCommit, Commit, SessionError};
-use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::Admin;
+use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_types::{Offsets, RestInstance, RestServer};
 
 use super::errors::{Numbered, REFUSED, illegal_state};
@@ -198,7 +198,7 @@ async fn require_existing(admin: &Admin<'_>, offsets: &Offsets) -> Result<(), Ka
         return Err(KafkaError::TopicNotFound(reserved));
     }
     let mut missing = offsets.partitions();
-    missing.take(&admin.partitions_of(topics).await?);
+    missing.take(&admin.partitions_for(AclOperation::Read, topics).await?);
     if missing.is_empty() {
         Ok(())
     } else {

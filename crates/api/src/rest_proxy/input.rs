@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use sluice_http::input::json::error_reason;
-use sluice_types::Offsets;
+use sluice_types::{GroupAcl, Offsets};
 
 use super::errors::Numbered;
 use crate::prelude::*;
@@ -186,6 +186,7 @@ impl Input for Path {
         RequiredRights {
             read: self.topic.iter().filter(|_| self.is_hidden).collect(),
             group: self.group.as_ref(),
+            group_acl: GroupAcl::Describe,
             ..RequiredRights::default()
         }
     }

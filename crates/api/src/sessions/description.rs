@@ -5,10 +5,10 @@ use sluice_api_types::sessions::{
     ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
 };
 use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
-use sluice_kafka::accounts::GroupAcl;
+use sluice_kafka::AclOperation;
 use sluice_kafka::admin::Admin;
 use sluice_monitor::RecentSession;
-use sluice_types::AdminRight;
+use sluice_types::{AdminRight, GroupAcl};
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
@@ -143,7 +143,7 @@ async fn require_acls_to_consume(
         .require_group_acl(&session.group, GroupAcl::Read)
         .await?;
     let topics = Vec::from_iter(session.reading.topics);
-    admin.require_read_acl(&topics).await
+    admin.require_topic_acl(&topics, AclOperation::Read).await
 }
 
 operation! {

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sluice_access_rules::{Caller, RequiredRights};
-use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::{Admin, TopicSettings};
-use sluice_kafka::{AclOperation, Error as KafkaError};
+use sluice_kafka::{AclOperation, Error as KafkaError, NeededAcl, NeededResource};
 use sluice_runtime::Deadline;
-use sluice_types::{KafkaIdentity, QueueGroup, QueueName, QueueSpec, TopicName};
+use sluice_types::{GroupAcl, KafkaIdentity, QueueGroup, QueueName, QueueSpec, TopicName};
 use tokio::time::Instant;
 
 use super::{ClusterQueues, Error, KnownQueue};
@@ -55,7 +54,10 @@ impl QueueAccess {
         let mut rights = RequiredRights::default();
         match self {
             Self::Work => rights.group = Some(name.group()),
-            Self::View => rights.view_queue = Some(name),
+            Self::View => {
+                rights.view_queue = Some(name);
+                rights.group_acl = GroupAcl::Describe;
+            }
             Self::Manage => rights.manage_queue = Some(name),
         }
         if self != Self::View {
@@ -200,7 +202,7 @@ impl ClusterQueues {
             return Ok(());
         };
         match refusal(Some(&admin), name, spec, operation).await? {
-            Some(acl) => Err(admin.missing_acl(&acl).await.into()),
+            Some(acl) => Err(admin.missing_acl(acl).await.into()),
             None => Ok(()),
         }
     }
@@ -275,8 +277,8 @@ impl ClusterQueues {
         };
         let acls = admin.topic_acls(&[dead_letter_topic]).await?[0];
         if !acls.allows(AclOperation::Write) {
-            let acl = format!("Write on the topic {dead_letter_topic}");
-            return Err(admin.missing_acl(&acl).await.into());
+            let acl = NeededAcl::topic(AclOperation::Write, dead_letter_topic);
+            return Err(admin.missing_acl(acl).await.into());
         }
         let settings = TopicSettings {
             is_validate_only: true,
@@ -301,15 +303,15 @@ async fn refusal(
     name: &QueueName,
     spec: &QueueSpec,
     operation: AclOperation,
-) -> Result<Option<String>, KafkaError> {
+) -> Result<Option<NeededAcl>, KafkaError> {
     let Some(admin) = admin else {
         return Ok(None);
     };
     if !admin.may_describe_group(name.as_str()).await? {
-        return Ok(Some(format!("{operation:?} on the group {name}")));
+        return Ok(Some(NeededAcl::group(operation, name)));
     }
     if operation == AclOperation::Read && !admin.may_read_group(name.as_str()).await? {
-        return Ok(Some(format!("Read on the group {name}")));
+        return Ok(Some(NeededAcl::group(operation, name)));
     }
     let topics = Vec::from_iter(&spec.topics);
     let refused = admin
@@ -320,9 +322,9 @@ async fn refusal(
         .find(|it| !it.0.allows(operation));
     Ok(refused.map(|(acls, topic)| {
         if acls.allows(AclOperation::Describe) {
-            format!("Read on the topic {topic}")
+            NeededAcl::topic(operation, topic)
         } else {
-            format!("{operation:?} on a topic of the queue {name}")
+            NeededAcl::new(operation, NeededResource::TopicOfQueue(name.clone()))
         }
     }))
 }

@@ -4,11 +4,10 @@
 use sluice_access_rules::{Caller, kafka_user_of_login};
 use sluice_actors::SessionError;
 use sluice_kafka::Error as KafkaError;
-use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::Admin;
 use sluice_raft::Session;
 use sluice_runtime::Deadline;
-use sluice_types::{AssignmentMode, ConsumerId, Principal};
+use sluice_types::{AssignmentMode, ConsumerId, GroupAcl, Principal};
 
 use super::error::located;
 use super::locate::locate;

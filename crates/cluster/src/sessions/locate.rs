@@ -75,8 +75,7 @@ pub(super) async fn find_session<H: SessionHost>(
 /// Keeps a Kafka login from a session of its principal that runs as another Kafka user, because their
 /// tokens have other claims. It must subscribe again, which gives the session its own user.
 pub(super) fn require_same_login(session: &SessionView, caller: &Caller) -> Result<(), Error> {
-    let login = caller.kafka_user().filter(|user| user.is_login());
-    if login.is_some() && login != session.spec.kafka_user.as_ref() {
+    if caller.is_other_login(session.spec.kafka_user.as_ref()) {
         return Err(Error::ConsumerNotFound);
     }
     Ok(())

@@ -20,7 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sluice_kafka::{AclOperation, Error};
+use sluice_kafka::Error;
 use sluice_raft::{FormerSubscription, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -56,8 +56,7 @@ pub(super) async fn describe<H: SessionHost>(
     let host = &core.host;
     let known = host
         .describe_topics_with_ids(topics, identity, deadline)
-        .await
-        .map_err(|error| error.needing(AclOperation::Read))?;
+        .await?;
     let is_missing = |topic: &&TopicName| known.partition_count(topic).is_none();
     let missing: Vec<TopicName> = topics.iter().filter(is_missing).cloned().collect();
     if !missing.is_empty() {

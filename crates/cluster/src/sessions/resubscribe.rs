@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_actors::{ResumeFrom, SessionError, TopicChange};
-use sluice_kafka::Error;
 use sluice_kafka::admin::Admin;
+use sluice_kafka::{AclOperation, Error};
 use sluice_raft::{Command, CommandOutcome, Move, Session, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -211,7 +211,9 @@ async fn describe(
             identity: identity.clone(),
             deadline,
         };
-        admin.require_read_acl(&spec.topics).await?;
+        admin
+            .require_topic_acl(&spec.topics, AclOperation::Read)
+            .await?;
     }
     let described = new_topics::describe(core, &spec, &added, &identity, deadline).await?;
     let mut initial_partition_counts = BTreeMap::from_iter(described.known.partition_counts());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sluice_access::{AccessControl, STREAM_CHECK_INTERVAL};
 use sluice_access_rules::{Grant, LoginDigest, RequiredRights, Rules};
+use sluice_kafka::AclOperation;
 use sluice_kafka::admin::Admin;
 use sluice_runtime::Deadline;
 use sluice_types::{ConsumerId, KafkaIdentity, KafkaUserName, ReadFilter, TopicName};
@@ -64,7 +65,7 @@ impl StreamAccess {
             identity: KafkaIdentity::shared(self.kafka_user.clone()),
             deadline: Deadline::after(STREAM_CHECK_INTERVAL),
         };
-        match admin.require_read_acl(topics).await {
+        match admin.require_topic_acl(topics, AclOperation::Read).await {
             Err(refusal @ sluice_kafka::Error::AccessDenied(_)) => Err(refusal.into()),
             // The stream's source reports a Kafka that does not respond.
             _ => Ok(()),

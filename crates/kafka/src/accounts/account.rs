@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_runtime::BlockingPool;
-use sluice_types::{GroupId, KafkaIdentity, TopicName};
+use sluice_types::{GroupAcl, GroupId, KafkaIdentity, TopicName};
 use tokio::time::Instant;
 
-use super::acls::{Allowed, GroupAcl};
+use super::acls::Allowed;
+use crate::AclOperation;
 use crate::client::{AccountLogin, CurrentCluster, KafkaCluster};
 use crate::producer::AccountProducers;
 
@@ -21,7 +22,7 @@ pub struct KafkaAccount {
     /// its quota.
     pub blocking: BlockingPool,
     pub(super) allowed_groups: Allowed<(GroupId, GroupAcl)>,
-    pub(super) readable_topics: Allowed<TopicName>,
+    pub(super) allowed_topics: Allowed<(TopicName, AclOperation)>,
     last_used: Mutex<Instant>,
 }
 
@@ -40,7 +41,7 @@ impl KafkaAccount {
             blocking,
             current_cluster,
             allowed_groups: Allowed::new(),
-            readable_topics: Allowed::new(),
+            allowed_topics: Allowed::new(),
             last_used: Mutex::new(Instant::now()),
         }
     }

@@ -8,7 +8,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{GroupAcl, GroupId, TopicName};
 use tokio::time::Instant;
 
 use crate::Error;
@@ -17,13 +17,6 @@ use crate::client::NeededAcl;
 
 /// How long Kafka is not asked again after it has allowed something.
 const TTL: Duration = Duration::from_secs(20);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum GroupAcl {
-    Describe,
-    Read,
-    Delete,
-}
 
 /// What Kafka has allowed one account, and when. A refusal is not stored, so a new ACL counts at once.
 pub(super) struct Allowed<T>(Mutex<HashMap<T, Instant>>);
@@ -56,39 +49,42 @@ impl Admin<'_> {
             return Ok(());
         }
         let asked_at = Instant::now();
-        let (is_allowed, operation) = match acl {
-            GroupAcl::Describe => (
-                self.may_describe_group(group.as_str()).await?,
-                AclOperation::Describe,
-            ),
-            GroupAcl::Read => (
-                self.may_read_group(group.as_str()).await?,
-                AclOperation::Read,
-            ),
-            GroupAcl::Delete => (
-                self.may_delete_group(group.as_str()).await?,
-                AclOperation::Delete,
-            ),
+        let name = group.as_str();
+        let is_allowed = match acl {
+            GroupAcl::Describe | GroupAcl::DescribeBeforeRead => {
+                self.may_describe_group(name).await?
+            }
+            // `Read` includes `Describe` unless that is denied.
+            GroupAcl::Read => {
+                self.may_read_group(name).await? && self.may_describe_group(name).await?
+            }
+            GroupAcl::Delete => self.may_delete_group(name).await?,
         };
         if !is_allowed {
-            let reason = account
-                .cluster()
-                .user()
-                .lacks(&NeededAcl::group(operation, group));
-            return Err(Error::AccessDenied(reason));
+            let operation = match acl {
+                GroupAcl::Describe => AclOperation::Describe,
+                GroupAcl::Read | GroupAcl::DescribeBeforeRead => AclOperation::Read,
+                GroupAcl::Delete => AclOperation::Delete,
+            };
+            return Err(self.missing_acl(NeededAcl::group(operation, group)).await);
         }
         account.allowed_groups.extend([key], asked_at);
         Ok(())
     }
 
-    /// Checks that the user has the ACL `Read` on these topics, which need not exist.
+    /// Checks that the user has an ACL on these topics, which need not exist.
     ///
     /// # Errors
     /// [`Error::AccessDenied`]. Others if Kafka cannot be asked in time.
-    pub async fn require_read_acl(&self, topics: &[TopicName]) -> Result<(), Error> {
+    pub async fn require_topic_acl(
+        &self,
+        topics: &[TopicName],
+        operation: AclOperation,
+    ) -> Result<(), Error> {
         let account = self.kafka.accounts.get(&self.identity).await?;
-        let readable = &account.readable_topics;
-        let asked = Vec::from_iter(topics.iter().filter(|it| !readable.contains(it)));
+        let allowed = &account.allowed_topics;
+        let key = |topic: &TopicName| (topic.clone(), operation);
+        let asked = Vec::from_iter(topics.iter().filter(|it| !allowed.contains(&key(it))));
         if asked.is_empty() {
             return Ok(());
         }
@@ -98,18 +94,18 @@ impl Admin<'_> {
             if acls.are_unknown() {
                 continue;
             }
-            if !acls.allows(AclOperation::Read) {
-                let reason = account
+            if !acls.allows(operation) {
+                let denial = account
                     .cluster()
                     .user()
-                    .lacks(&NeededAcl::topic(AclOperation::Read, topic));
-                return Err(Error::AccessDenied(reason));
+                    .lacks(NeededAcl::topic(operation, topic));
+                return Err(Error::AccessDenied(denial));
             }
             if acls.exists == Some(true) {
-                existing.push(topic.clone());
+                existing.push(key(topic));
             }
         }
-        readable.extend(existing, asked_at);
+        allowed.extend(existing, asked_at);
         Ok(())
     }
 
@@ -119,7 +115,11 @@ impl Admin<'_> {
     /// If Kafka cannot be asked in time.
     pub async fn may_read_any(&self, topics: BTreeSet<TopicName>) -> Result<bool, Error> {
         let account = self.kafka.accounts.get(&self.identity).await?;
-        if topics.iter().any(|it| account.readable_topics.contains(it)) {
+        let key = |topic: &TopicName| (topic.clone(), AclOperation::Read);
+        if topics
+            .iter()
+            .any(|it| account.allowed_topics.contains(&key(it)))
+        {
             return Ok(true);
         }
         let asked_at = Instant::now();
@@ -127,7 +127,7 @@ impl Admin<'_> {
         let Some((topic, _)) = shown.into_iter().find(|(_, can_read)| *can_read) else {
             return Ok(false);
         };
-        account.readable_topics.extend([topic], asked_at);
+        account.allowed_topics.extend([key(&topic)], asked_at);
         Ok(true)
     }
 }

@@ -30,7 +30,6 @@ use crate::client::{
 };
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
-pub use acls::GroupAcl;
 
 /// How long the clients of an account are kept without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);

@@ -17,7 +17,7 @@ const DESCRIBE_ACLS: i16 = 29;
 macro_rules! protocol_enum {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $number:literal $text:literal,)+ }) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $name {
             /// A value that a later Kafka has added.
             Unknown = 0,
@@ -144,7 +144,7 @@ impl Admin<'_> {
             .nullable_text(filter.host.as_deref())
             .int8(filter.operation as i8)
             .int8(filter.permission as i8);
-        let needed = NeededAcl::Cluster(AclOperation::Describe);
+        let needed = NeededAcl::cluster(AclOperation::Describe);
         let listing = self.call_with_acl(None, request, Some(needed), |it| {
             let _throttle_time_ms = it.int32()?;
             let error = it.error()?;
@@ -206,7 +206,7 @@ impl Admin<'_> {
 }
 
 fn acl_change_error(cluster: &KafkaCluster, refusal: ffi::Refusal) -> Error {
-    let needed = NeededAcl::Cluster(AclOperation::Alter);
+    let needed = NeededAcl::cluster(AclOperation::Alter);
     change_error(cluster, "the ACLs", needed, refusal)
 }
 

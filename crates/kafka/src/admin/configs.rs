@@ -37,7 +37,7 @@ impl ConfigOwner {
     fn needed_acl(&self, operation: AclOperation) -> NeededAcl {
         match self {
             Self::Topic(topic) => NeededAcl::topic(operation, topic),
-            Self::Broker(_) | Self::Cluster => NeededAcl::Cluster(operation),
+            Self::Broker(_) | Self::Cluster => NeededAcl::cluster(operation),
         }
     }
 
@@ -266,7 +266,7 @@ impl Admin<'_> {
             return Ok(());
         };
         let cluster = self.kafka.accounts.get(&self.identity).await?.cluster();
-        let needed = NeededAcl::Cluster(AclOperation::AlterConfigs);
+        let needed = NeededAcl::cluster(AclOperation::AlterConfigs);
         Err(change_error(
             &cluster,
             "the brokers' defaults",

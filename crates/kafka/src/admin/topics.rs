@@ -98,8 +98,7 @@ impl Admin<'_> {
     /// [`Error::KafkaUnavailable`] if a partition has no leader.
     pub async fn empty_topic(&self, topic: &TopicName) -> Result<(), Error> {
         self.require_real_broker("delete records")?;
-        let partitions = self.partitions_of([topic]).await;
-        let partitions = partitions.map_err(|error| error.needing(AclOperation::Delete))?;
+        let partitions = self.partitions_for(AclOperation::Delete, [topic]).await?;
         let mut watermarks = self.high_watermarks(partitions.clone()).await?;
         let mut ends = Offsets::new();
         for at in partitions.iter() {
@@ -193,7 +192,7 @@ impl Admin<'_> {
         // Null stands for all topics.
         let request = Request::flexible(LIST_PARTITION_REASSIGNMENTS, 0);
         let request = request.int32(timeout_ms).null_array();
-        let needed = NeededAcl::Cluster(AclOperation::Describe);
+        let needed = NeededAcl::cluster(AclOperation::Describe);
         self.call_with_acl(controller, request, Some(needed), read_reassignments)
             .await
     }

@@ -25,7 +25,7 @@ use super::reachability::Outage;
 use super::topic_ids::topic_ids;
 use super::{ClientUser, ClosedOnDrop, Closer, NeededAcl, ask_in_chunks, ffi, known_brokers};
 use crate::admin::{BrokerMetadata, PartitionMetadata, TopicSettings};
-use crate::{AclOperation, Config, Error};
+use crate::{AclOperation, Config, Denial, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
 const CALLBACK_TIME: Duration = Duration::from_millis(1);
@@ -239,14 +239,29 @@ impl KafkaCluster {
         topics: &[TopicName],
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicName, i32>, Error> {
-        let described = self.describe_partitions(topics, deadline)?.into_iter();
+        self.describe_topics_for(AclOperation::Describe, topics, deadline)
+    }
+
+    /// Does the same before an operation that includes `Describe`. A refusal names that operation,
+    /// because a user that is granted only `Describe` would be refused again.
+    pub(crate) fn describe_topics_for(
+        &self,
+        operation: AclOperation,
+        topics: &[TopicName],
+        deadline: Deadline,
+    ) -> Result<BTreeMap<TopicName, i32>, Error> {
+        let described = self
+            .describe_partitions(operation, topics, deadline)?
+            .into_iter();
         let counts = described.map(|(topic, partitions)| (topic, count_as_i32(partitions.len())));
         Ok(counts.collect())
     }
 
-    /// Returns the partitions of those topics that Kafka has. One request covers all topics.
+    /// Returns the partitions of those topics that Kafka has. One request covers all topics, and a
+    /// refusal names `operation`.
     pub(crate) fn describe_partitions(
         &self,
+        operation: AclOperation,
         topics: &[TopicName],
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicName, Vec<PartitionMetadata>>, Error> {
@@ -266,7 +281,7 @@ impl KafkaCluster {
                         without_leaders.insert(topic.name);
                     }
                     Some(code) => {
-                        let needed = NeededAcl::topic(AclOperation::Describe, &topic.name);
+                        let needed = NeededAcl::topic(operation, &topic.name);
                         return Err(self.user().error(code, [needed]));
                     }
                 }
@@ -498,7 +513,9 @@ impl KafkaCluster {
                 user,
                 reason: "Kafka no longer accepts its password or token".to_owned(),
             },
-            _ => Error::AccessDenied(format!("{reason}: check this node's Kafka credentials")),
+            _ => Error::AccessDenied(Denial::Other(format!(
+                "{reason}: check this node's Kafka credentials"
+            ))),
         })
     }
 

@@ -3,7 +3,7 @@
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use sluice_types::KafkaTokenError;
 
-use crate::Error;
+use crate::{Denial, Error};
 
 /// Converts the error of a failed request to Kafka.
 pub(super) fn to_error(error: &KafkaError) -> Error {
@@ -24,10 +24,10 @@ pub(crate) fn code_to_error(code: Code) -> Error {
     match code {
         Code::GroupAuthorizationFailed
         | Code::TopicAuthorizationFailed
-        | Code::ClusterAuthorizationFailed => Error::AccessDenied(code.to_string()),
-        Code::Authentication | Code::SaslAuthenticationFailed => {
-            Error::AccessDenied(format!("{code}: check this node's Kafka credentials"))
-        }
+        | Code::ClusterAuthorizationFailed => Error::AccessDenied(Denial::Other(code.to_string())),
+        Code::Authentication | Code::SaslAuthenticationFailed => Error::AccessDenied(
+            Denial::Other(format!("{code}: check this node's Kafka credentials")),
+        ),
         Code::InconsistentGroupProtocol | Code::GroupIdNotFound => Error::InconsistentProtocol,
         Code::OperationTimedOut | Code::RequestTimedOut | Code::TimedOutQueue => {
             Error::KafkaTimeout
@@ -63,7 +63,7 @@ impl From<KafkaTokenError> for Error {
     fn from(error: KafkaTokenError) -> Self {
         let text = error.to_string();
         match error {
-            KafkaTokenError::Refused(_) => Self::AccessDenied(text),
+            KafkaTokenError::Refused(_) => Self::AccessDenied(Denial::Other(text)),
             KafkaTokenError::Unavailable(_) | KafkaTokenError::NoAwsCredentials(_) => {
                 Self::KafkaUnavailable(text)
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rdkafka::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::TopicName;
+use sluice_types::{GroupId, QueueName, TopicName};
 
 use super::code_to_error;
 use super::oauth::{has_user_token, subject_of_user_token};
@@ -15,57 +15,103 @@ use crate::{AclOperation, Error};
 
 const MAX_NAMED_TOPICS: usize = 5;
 
+/// Why Kafka refuses access.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denial {
+    #[error("{user} lacks {acl}")]
+    MissingAcl {
+        /// The Kafka user as the subject of a sentence, such as `the user shop`.
+        user: Arc<str>,
+        acl: NeededAcl,
+    },
+    /// Kafka refuses the credentials, or it is not known which ACL is missing.
+    #[error("{0}")]
+    Other(String),
+}
+
 /// An ACL that a request needs.
-#[derive(Clone, Debug)]
-pub(crate) enum NeededAcl {
-    Topics(AclOperation, BTreeSet<String>),
-    Group(AclOperation, String),
-    Cluster(AclOperation),
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NeededAcl {
+    pub operation: AclOperation,
+    pub resource: NeededResource,
+}
+
+/// The resource of a [`NeededAcl`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NeededResource {
+    /// One of these topics. Kafka does not always say which.
+    Topics(BTreeSet<String>),
+    /// A topic of this queue, whose name the user may not know.
+    TopicOfQueue(QueueName),
+    /// A topic of this group, whose name the user may not know.
+    TopicOfGroup(GroupId),
+    Group(String),
+    Cluster,
 }
 
 impl NeededAcl {
-    pub(crate) fn topic(operation: AclOperation, topic: impl ToString) -> Self {
-        Self::Topics(operation, [topic.to_string()].into())
+    pub fn new(operation: AclOperation, resource: NeededResource) -> Self {
+        Self {
+            operation,
+            resource,
+        }
     }
 
-    /// For a request whose refusal does not say which of its topics Kafka means.
-    pub(crate) fn topics<'a>(
+    pub fn topic(operation: AclOperation, topic: impl ToString) -> Self {
+        let names = BTreeSet::from([topic.to_string()]);
+        Self::new(operation, NeededResource::Topics(names))
+    }
+
+    pub fn topics<'a>(
         operation: AclOperation,
         topics: impl IntoIterator<Item = &'a TopicName>,
     ) -> Self {
         let names = topics.into_iter().map(TopicName::to_string);
-        Self::Topics(operation, names.collect())
+        Self::new(operation, NeededResource::Topics(names.collect()))
     }
 
-    pub(crate) fn group(operation: AclOperation, group: impl ToString) -> Self {
-        Self::Group(operation, group.to_string())
+    pub fn group(operation: AclOperation, group: impl ToString) -> Self {
+        Self::new(operation, NeededResource::Group(group.to_string()))
+    }
+
+    pub fn cluster(operation: AclOperation) -> Self {
+        Self::new(operation, NeededResource::Cluster)
     }
 
     fn is_refused_with(&self, code: Code) -> bool {
-        match self {
-            Self::Topics(_, topics) => code == Code::TopicAuthorizationFailed && !topics.is_empty(),
-            Self::Group(..) => code == Code::GroupAuthorizationFailed,
-            Self::Cluster(_) => code == Code::ClusterAuthorizationFailed,
+        match &self.resource {
+            NeededResource::Topics(topics) if topics.is_empty() => false,
+            NeededResource::Topics(_)
+            | NeededResource::TopicOfQueue(_)
+            | NeededResource::TopicOfGroup(_) => code == Code::TopicAuthorizationFailed,
+            NeededResource::Group(_) => code == Code::GroupAuthorizationFailed,
+            NeededResource::Cluster => code == Code::ClusterAuthorizationFailed,
         }
     }
 }
 
 impl fmt::Display for NeededAcl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (operation, topics) = match self {
-            Self::Group(operation, group) => {
-                return write!(f, "the ACL {operation:?} on the group {group}");
+        write!(f, "the ACL {:?} on {}", self.operation, self.resource)
+    }
+}
+
+impl fmt::Display for NeededResource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Topics(topics) => {
+                let names = topics.iter().take(MAX_NAMED_TOPICS).map(String::as_str);
+                let names = Vec::from_iter(names).join(", ");
+                match topics.len() {
+                    1 => write!(f, "the topic {names}"),
+                    ..=MAX_NAMED_TOPICS => write!(f, "one of the topics {names}"),
+                    count => write!(f, "one of {count} topics, such as {names}"),
+                }
             }
-            Self::Cluster(operation) => return write!(f, "the ACL {operation:?} on the cluster"),
-            Self::Topics(operation, topics) => (operation, topics),
-        };
-        let names = Vec::from_iter(topics.iter().take(MAX_NAMED_TOPICS).map(String::as_str));
-        let names = names.join(", ");
-        write!(f, "the ACL {operation:?} on ")?;
-        match topics.len() {
-            1 => write!(f, "the topic {names}"),
-            ..=MAX_NAMED_TOPICS => write!(f, "one of the topics {names}"),
-            count => write!(f, "one of {count} topics, such as {names}"),
+            Self::TopicOfQueue(queue) => write!(f, "a topic of the queue {queue}"),
+            Self::TopicOfGroup(group) => write!(f, "a topic of the group {group}"),
+            Self::Group(group) => write!(f, "the group {group}"),
+            Self::Cluster => f.write_str("the cluster"),
         }
     }
 }
@@ -99,38 +145,17 @@ impl ClientUser {
         })
     }
 
-    pub(crate) fn lacks(&self, acl: &NeededAcl) -> String {
-        format!("{self} lacks {acl}")
+    pub(crate) fn lacks(&self, acl: NeededAcl) -> Denial {
+        let user = Arc::clone(&self.0);
+        Denial::MissingAcl { user, acl }
     }
 
     /// Converts the error code of a request that needs these ACLs.
     pub(crate) fn error(&self, code: Code, needed: impl IntoIterator<Item = NeededAcl>) -> Error {
         match needed.into_iter().find(|it| it.is_refused_with(code)) {
-            Some(acl) => Error::AccessDenied(self.lacks(&acl)),
+            Some(acl) => Error::AccessDenied(self.lacks(acl)),
             None => code_to_error(code),
         }
-    }
-}
-
-impl Error {
-    /// Returns whether Kafka has refused because of an ACL, and not because of the credentials.
-    pub fn is_missing_acl(&self) -> bool {
-        matches!(self, Self::AccessDenied(reason) if reason.contains(" lacks the ACL "))
-    }
-
-    /// Makes a refusal to describe a topic name the operation that the request needs on it. Most
-    /// requests describe their topic first, and a user that is granted only that is refused again.
-    ///
-    /// `operation` must be one that includes `Describe`: `Read`, `Write`, `Delete` or `Alter`.
-    #[must_use]
-    pub fn needing(self, operation: AclOperation) -> Self {
-        if let Self::AccessDenied(reason) = &self
-            && let Some((user, topic)) = reason.rsplit_once(" lacks the ACL Describe on the topic ")
-        {
-            let needed = NeededAcl::topic(operation, topic);
-            return Self::AccessDenied(format!("{user} lacks {needed}"));
-        }
-        self
     }
 }
 
@@ -162,17 +187,6 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_to_describe_a_topic_names_the_operation_of_the_request() {
-        let user = ClientUser("the user shop".into());
-        let denied = |acl: NeededAcl| Error::AccessDenied(user.lacks(&acl));
-        let of_topic = denied(NeededAcl::topic(AclOperation::Describe, "t"));
-        let expected = denied(NeededAcl::topic(AclOperation::Write, "t"));
-        assert_eq!(of_topic.needing(AclOperation::Write), expected);
-        let of_group = denied(NeededAcl::group(AclOperation::Describe, "g"));
-        assert_eq!(of_group.clone().needing(AclOperation::Write), of_group);
-    }
-
-    #[test]
     fn a_refusal_names_the_acl_that_its_code_means_and_only_a_few_topics() {
         let mut settings = ClientConfig::new();
         settings.set("security.protocol", "SASL_SSL");
@@ -180,7 +194,7 @@ mod tests {
         let user = ClientUser::of(&settings);
         let error = |code, count: usize| {
             let topics = (0..count).map(|number| format!("t{number}")).collect();
-            let topics = NeededAcl::Topics(AclOperation::Read, topics);
+            let topics = NeededAcl::new(AclOperation::Read, NeededResource::Topics(topics));
             user.error(code, [NeededAcl::group(AclOperation::Read, "g"), topics])
         };
         for (code, count, resource) in [
@@ -198,8 +212,8 @@ mod tests {
             ),
         ] {
             let reason = format!("the user shop lacks the ACL Read on {resource}");
-            assert_eq!(error(code, count), Error::AccessDenied(reason));
-            assert!(error(code, count).is_missing_acl());
+            let text = error(code, count).to_string();
+            assert_eq!(text, format!("kafka refuses access: {reason}"));
         }
         assert_eq!(error(Code::RequestTimedOut, 1), Error::KafkaTimeout);
     }

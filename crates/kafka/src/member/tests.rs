@@ -133,7 +133,9 @@ async fn a_partition_is_read_when_its_start_is_committed() {
         starts,
         commit_result: CommitResult {
             committed: offsets([(0, 20)]),
-            error: Some(Error::AccessDenied("the group".to_owned())),
+            error: Some(Error::AccessDenied(crate::Denial::Other(
+                "the group".to_owned(),
+            ))),
             ..CommitResult::default()
         },
     });

@@ -47,7 +47,8 @@ pub(super) fn name_acl(
 }
 
 pub(super) fn missing_write_acl(user: &ClientUser, topic: &str) -> RecordError {
-    RecordError::AccessDenied(user.lacks(&NeededAcl::topic(AclOperation::Write, topic)))
+    let denial = user.lacks(NeededAcl::topic(AclOperation::Write, topic));
+    RecordError::AccessDenied(denial.to_string())
 }
 
 /// Returns why a record was not written, or that its outcome is unknown.

@@ -115,10 +115,8 @@ impl TopicCache {
         let cluster = self.0.cluster.get();
         let asked = [name.clone()];
         let described = self.0.blocking.run(move || {
-            let described = cluster.describe_topics(&asked, deadline);
-            described
-                .map(|topics| topics.into_values().next())
-                .map_err(|error| error.needing(AclOperation::Write))
+            let described = cluster.describe_topics_for(AclOperation::Write, &asked, deadline);
+            described.map(|topics| topics.into_values().next())
         });
         match described.await?? {
             Some(partitions) => {

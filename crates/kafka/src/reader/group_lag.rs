@@ -10,9 +10,9 @@ use sluice_types::{GroupId, Offset, Offsets, PartitionMap, PrincipalName, TopicN
 
 use super::admission::{AdmittedRead, ReusableReader, TopicTail};
 use super::page::FORWARD_PROPERTIES;
-use crate::Error;
 use crate::admin::Admin;
 use crate::client::{FetchFailures, POLL_TIMEOUT, ReadEvent, require_all};
+use crate::{AclOperation, Error};
 
 /// A group, and where it reads.
 pub struct LagRequest {
@@ -40,7 +40,9 @@ impl TopicTail {
         if request.topics.is_empty() {
             return Ok(0);
         }
-        let all = admin.partitions_of(&request.topics).await?;
+        let all = admin
+            .partitions_for(AclOperation::Describe, &request.topics)
+            .await?;
         // In this order, whatever changes meanwhile makes the lag larger.
         let commits = admin.committed(request.group, Some(all.clone())).await?;
         let logs = require_all(admin.bounds(all.clone()).await?, &all)?;

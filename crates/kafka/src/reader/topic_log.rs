@@ -42,8 +42,9 @@ impl TopicLog {
         deadline: Deadline,
     ) -> Result<Self, Error> {
         let topics = vec![topic.clone()];
-        let counts = kafka.describe_topics(&topics, identity, deadline).await;
-        let counts = counts.map_err(|error| error.needing(AclOperation::Read))?;
+        let counts = kafka
+            .describe_topics_for(AclOperation::Read, &topics, identity, deadline)
+            .await?;
         let Some(count) = counts.get(topic) else {
             return Err(Error::TopicNotFound(topics));
         };

@@ -162,12 +162,11 @@ impl TailRead {
     /// Returns the ends of all partitions that are not empty, sorted by partition number.
     fn open_tails(&self) -> Result<Vec<PartitionTail>, Error> {
         let topics = [self.topic.clone()];
-        let counts = self
-            .read
-            .account
-            .cluster()
-            .describe_topics(&topics, self.read.deadline)
-            .map_err(|error| error.needing(AclOperation::Read))?;
+        let counts = self.read.account.cluster().describe_topics_for(
+            AclOperation::Read,
+            &topics,
+            self.read.deadline,
+        )?;
         let Some(count) = counts.get(&self.topic) else {
             return Err(Error::TopicNotFound(topics.to_vec()));
         };

@@ -4,7 +4,7 @@
 //! A deleted queue leaves a mark in the group. Until Kafka expires it, it keeps a leftover worker from
 //! creating the queue again, even if the registry does not remember the deletion.
 
-use sluice_kafka::Error as KafkaError;
+use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_types::{Offset, PartitionMap, Partitions, QueueGroup, QueueSpec};
 
 use super::group_mark::GroupMark;
@@ -52,7 +52,10 @@ impl KafkaStorage {
             return Ok(GroupKind::OnlyOffsets);
         }
         let group = self.queue.group();
-        let described = self.admin().describe_groups(vec![group.clone()]).await?;
+        let described = self
+            .admin()
+            .describe_groups_for(AclOperation::Read, vec![group.clone()])
+            .await?;
         match described.first() {
             Some(found) if found.is_simple => return Ok(GroupKind::OnlyOffsets),
             Some(_) => return Ok(GroupKind::Consumers),

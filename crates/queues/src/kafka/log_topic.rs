@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sluice_kafka::admin::{MetadataScope, PartitionMetadata};
-use sluice_kafka::{Error as KafkaError, NewRecord};
+use sluice_kafka::{AclOperation, Denial, Error as KafkaError, NeededAcl, NewRecord};
 use sluice_types::{Partition, QueueName, QueueSpec, TopicName};
 use tokio::time::sleep;
 
@@ -173,6 +173,11 @@ impl KafkaStorage {
                 partitions: metadata.topics.into_values().flatten().collect(),
             })),
             Err(KafkaError::TopicNotFound(_)) => Ok(None),
+            // With only `Describe`, the next request would be refused.
+            Err(KafkaError::AccessDenied(Denial::MissingAcl { user, .. })) => {
+                let acl = NeededAcl::topic(AclOperation::Read, &self.topic);
+                Err(KafkaError::AccessDenied(Denial::MissingAcl { user, acl }))
+            }
             Err(error) => Err(error),
         }
     }

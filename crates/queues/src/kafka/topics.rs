@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sluice_kafka::Error as KafkaError;
 use sluice_kafka::admin::TopicSettings;
+use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_types::{KafkaIdentity, Partitions, QueueGroup, QueueSpec, TopicId, TopicName};
 use tokio::time::sleep;
 
@@ -255,7 +255,7 @@ impl KafkaStorage {
         let admin = self.admin();
         admin
             .kafka
-            .describe_topics(topics, &admin.identity, admin.deadline)
+            .describe_topics_for(AclOperation::Read, topics, &admin.identity, admin.deadline)
             .await
     }
 

@@ -10,8 +10,8 @@ use sluice_api_types::admin::{
 };
 use sluice_api_types::by_partition::ByPartition;
 use sluice_kafka::client::require_all;
-use sluice_kafka::{Error, SeekTarget};
-use sluice_types::Offsets;
+use sluice_kafka::{AclOperation, Error, SeekTarget};
+use sluice_types::{GroupAcl, Offsets};
 
 pub(super) use self::resetter::{LostCommitsQuery, lost_commits};
 use self::resetter::{OffsetResetter, ResetResults};
@@ -66,6 +66,7 @@ impl Input for Preview {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             group: Some(&self.0),
+            group_acl: GroupAcl::DescribeBeforeRead,
             read: vec![&self.1.topic.0],
             ..RequiredRights::default()
         }
@@ -85,7 +86,10 @@ async fn require_group(
     let recent = scope.reading_of(group).topics;
     let mut unknown = Vec::from_iter(topics.into_iter().filter(|it| !recent.contains(*it)));
     if !unknown.is_empty() {
-        match admin.describe_groups(vec![group.clone()]).await {
+        match admin
+            .describe_groups_for(AclOperation::Read, vec![group.clone()])
+            .await
+        {
             Ok(found) if found.iter().any(|it| !it.members.is_empty()) => return Ok(()),
             Ok(found) if !found.is_empty() => {
                 let committed = admin.committed(group.clone(), None).await?.partitions();
@@ -100,7 +104,7 @@ async fn require_group(
         return Ok(());
     };
     // A topic that does not exist has its own error.
-    admin.partitions_of([*topic]).await?;
+    admin.partitions_for(AclOperation::Read, [*topic]).await?;
     let detail = format!(
         "No consumer group {group} has read {topic}. To give it its first offsets there, set create."
     );
@@ -119,7 +123,7 @@ async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Prob
         Some(PartitionInQuery(partition)) => {
             Partitions::from_iter([TopicPartition { topic, partition }])
         }
-        None => admin.partitions_of([&topic]).await?,
+        None => admin.partitions_for(AclOperation::Read, [&topic]).await?,
     };
     let logs = resetter::log_bounds(&admin, &partitions).await?;
     let resetter = OffsetResetter {

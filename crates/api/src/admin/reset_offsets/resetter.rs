@@ -21,7 +21,7 @@ use sluice_cluster::peers::PeerCall;
 use sluice_cluster::sessions;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{LogBounds, require_all};
-use sluice_kafka::{Error, LostCommits};
+use sluice_kafka::{AclOperation, Error, LostCommits};
 use sluice_raft::{Node, RegistryHandle};
 use sluice_types::{Offsets, PartitionMap};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -71,7 +71,11 @@ pub(super) async fn log_bounds(
     partitions: &Partitions,
 ) -> Result<PartitionMap<LogBounds>, Error> {
     let mut missing = partitions.clone();
-    missing.take(&admin.partitions_of(partitions.topics().keys()).await?);
+    missing.take(
+        &admin
+            .partitions_for(AclOperation::Read, partitions.topics().keys())
+            .await?,
+    );
     if !missing.is_empty() {
         return Err(Error::PartitionNotFound(missing));
     }
@@ -126,7 +130,7 @@ impl OffsetResetter<'_> {
         let described = match self
             .request
             .admin()
-            .describe_groups(vec![self.group.clone()])
+            .describe_groups_for(AclOperation::Read, vec![self.group.clone()])
             .await
         {
             Ok(mut groups) => (groups.pop(), true),

@@ -30,12 +30,11 @@ use sluice_access_rules::Caller;
 use sluice_cluster::queues::QueueAccess;
 use sluice_cluster::sessions::Error;
 use sluice_kafka::AclOperation;
-use sluice_kafka::accounts::GroupAcl;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hidden, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
 use sluice_runtime::Deadline;
-use sluice_types::{PrincipalName, QueueSpec};
+use sluice_types::{GroupAcl, PrincipalName, QueueSpec};
 
 use crate::prelude::*;
 use crate::sessions::SessionToDelete;
@@ -638,6 +637,7 @@ impl Scope {
 fn group_right(group: &GroupId) -> RequiredRights<'_> {
     RequiredRights {
         group: Some(group),
+        group_acl: GroupAcl::Describe,
         ..RequiredRights::default()
     }
 }

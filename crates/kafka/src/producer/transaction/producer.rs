@@ -30,7 +30,7 @@ use crate::producer::delivery_error::{
 };
 use crate::producer::kafka_producer::confirmed_metadata;
 use crate::producer::topic_changes::KnownUntil;
-use crate::{Error, Feature, RecordMetadata};
+use crate::{Denial, Error, Feature, RecordMetadata};
 
 /// How long Kafka may take to initialize a producer, or to acknowledge the records and offsets of a
 /// transaction.
@@ -311,18 +311,18 @@ impl TransactionalProducer {
         Failure::Final(match code {
             Code::TransactionalIdAuthorizationFailed | Code::ClusterAuthorizationFailed => {
                 let prefix = self.id.split(':').next().unwrap_or_default();
-                Error::AccessDenied(format!(
+                Error::AccessDenied(Denial::Other(format!(
                     "{} may not use the transactional id {}; give it the ACL Write \
                      on transactional ids with the prefix {prefix}",
                     self.client.user, self.id
-                ))
+                )))
             }
             Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed => {
-                Error::AccessDenied(format!(
+                Error::AccessDenied(Denial::Other(format!(
                     "{reason}; for a transaction, {} needs the ACL Write on the topics of its \
                      records, and Read on the group and the topics of its offsets",
                     self.client.user
-                ))
+                )))
             }
             Code::UnsupportedFeature
             | Code::UnsupportedVersion

@@ -23,7 +23,7 @@ use super::producer::{Failure, TransactionRecord, TransactionalProducer};
 use super::transactions::{PreparedTransaction, TransactionRequest, Transactions};
 use super::{Commits, ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::{Compression, Error};
+use crate::{Compression, Denial, Error};
 
 /// The number of transactional ids that the writers of a principal share.
 const IDS_PER_PRINCIPAL: u32 = 16;
@@ -132,12 +132,12 @@ impl TransactionalProducer {
 
 fn explain_denial(error: Error) -> Error {
     match error {
-        Error::AccessDenied(reason) => Error::AccessDenied(format!(
+        Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
             "{reason}; for writers and idempotency keys, its Kafka user needs the ACL Read on the \
              topic {} and on groups with the prefix kafka.transaction_prefix. The topic must exist, \
              or the node's own user needs the ACL Create on it",
             writers_topic()
-        )),
+        ))),
         error => error,
     }
 }

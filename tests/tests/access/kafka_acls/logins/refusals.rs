@@ -61,7 +61,17 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
         &user,
         &on_group("Read"),
     );
+    let of_user = TestQueue::named(&client, &group, &[&team]);
+    expect_missing(of_user.configure(json!({})).await, &user, &on_group("Read"));
+    let consume = json!({"topic": team, "group_id": group});
+    let consumed = client.call(Method::POST, "/consume", consume).await;
+    expect_missing(consumed, &user, &on_group("Read"));
+    let preview = format!("/api/groups/{group}/reset-offsets?topic={team}&to=latest");
+    let previewed = client.call(Method::GET, &preview, ()).await;
+    expect_missing(previewed, &user, &on_group("Read"));
     allow(&user, &[Read], Resource::Group(&group)).await;
+    let previewed = client.call(Method::GET, &preview, ()).await;
+    expect_missing(previewed, &user, &on_topic("Read"));
     expect_missing(
         client.subscribe(&subscription).await,
         &user,
@@ -101,7 +111,6 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
         expect_missing(refused, &user, &on_topic(operation));
     }
 
-    let of_user = TestQueue::named(&client, &group, &[&team]);
     expect_missing(of_user.configure(json!({})).await, &user, &on_topic("Read"));
 
     // Kafka refuses the whole producer of a user that may write to no topic, and otherwise the record.
@@ -149,6 +158,7 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
             detail.contains(&format!("the user {node_user} lacks the ACL ")),
             "{detail}"
         );
+        assert!(!detail.contains("the ACL Describe on"), "{detail}");
         let named = grants.iter().position(|(name, _)| detail.contains(name));
         let (_, resource) = grants.remove(named.expect(detail));
         allow(&node_user, &[All], resource).await;

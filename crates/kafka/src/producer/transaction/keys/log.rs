@@ -21,8 +21,8 @@ use super::table::{EntryKeys, KeyTable, Marker, Reading};
 use crate::admin::{Admin, ConfigOwner, TopicSettings};
 use crate::producer::transaction::producer::STEP_TIMEOUT;
 use crate::{
-    Compression, Error, Kafka, NewRecord, ProducerConfig, ReadPattern, Record, RecordReader,
-    RecordWriter, SeekTarget, WantedOffsets,
+    Compression, Denial, Error, Kafka, NewRecord, ProducerConfig, ReadPattern, Record,
+    RecordReader, RecordWriter, SeekTarget, WantedOffsets,
 };
 
 /// It must never change, because it decides where the entries of a lane are.
@@ -60,11 +60,11 @@ fn partition_of(lane: LaneId) -> TopicPartition {
 /// Converts an error about the log to one about a request, none of whose records is written.
 fn explain(error: Error) -> Error {
     match error {
-        Error::AccessDenied(reason) => Error::AccessDenied(format!(
+        Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
             "{reason}; for idempotency keys, the node's own Kafka user needs the ACLs Create, \
              Read, Write, DescribeConfigs and AlterConfigs on the topic {}",
             topic()
-        )),
+        ))),
         Error::TopicRefused(reason) => Error::TransactionsUnavailable(format!(
             "the topic {} cannot be created or changed: {}",
             topic(),

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use reqwest::Client;
 use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client};
 use serde::Deserialize;
 use sluice_access_rules::{InvalidKeySet, InvalidUrl, Issuer, KeySet, SecureUrl};
-use sluice_runtime::{Backoff, http_client_builder, root_cause};
+use sluice_runtime::{Backoff, Trust, http_client_builder, root_cause};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -287,8 +287,9 @@ impl KeySource {
         let mut http = http_client_builder().redirect(Policy::none());
         let first_url = issuer.keys_url.as_ref().unwrap_or(&issuer.url);
         if let Some(path) = &issuer.ca_file {
-            let certificates = Certificate::from_pem_bundle(&read(path)?);
-            http = http.tls_certs_only(certificates.map_err(client_error)?);
+            let trust = Trust::ca_file(&read(path)?)
+                .map_err(|reason| FetchError::Client(format!("{} {reason}", path.display())))?;
+            http = trust.apply(http);
         } else if first_url.starts_with("http:") {
             // HTTP needs no certificates, and some machines have none.
             http = http.tls_certs_only([]).no_proxy();

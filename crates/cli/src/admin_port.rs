@@ -10,12 +10,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sluice_api_types::admin::TOKEN_HEADER;
 use sluice_api_types::problem::{ApiProblem, Code};
-use sluice_runtime::{http_client_builder, root_cause};
+use sluice_runtime::{Trust, http_client_builder, root_cause};
 
 use super::credential::{Credential, CredentialArgs};
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
 use super::terminal::{print_stderr, print_stdout, printable, printable_json, show_progress};
-use super::tls::{ClientFiles, Trust, client_config};
 
 /// The URL of the admin port with the default configuration.
 const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
@@ -192,39 +191,36 @@ impl AdminPort {
 
     /// Creates a client that trusts the admin port, and shows the certificate of the operator.
     fn http_client(&self, url: &Url) -> Result<reqwest::Client, String> {
-        let mut builder = http_client_builder()
+        let builder = http_client_builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
             // The node is asked directly, without the proxies that the environment configures.
             .no_proxy();
         let trust = match (&self.ca_file, &self.server_cert_file) {
-            (Some(path), _) => Some(Trust::ca_file(path)?),
+            (Some(path), _) => Some(read_trust(path, Trust::ca_file)?),
             (None, Some(path)) if url.scheme() == "https" && is_loopback(url) => {
-                Some(Trust::pinned(path)?)
+                Some(read_trust(path, Trust::pinned)?)
             }
             (None, _) => None,
         };
-        if let Some(trust) = trust {
-            let files = self.cert_file.as_deref().zip(self.key_file.as_deref());
-            let files = files.map(|(cert_file, key_file)| ClientFiles {
-                cert_file,
-                key_file,
-            });
-            let builder = builder.tls_backend_preconfigured(client_config(trust, files)?);
-            return builder.build().map_err(|error| root_cause(&error));
-        }
-        if let (Some(certificate), Some(key)) = (&self.cert_file, &self.key_file) {
-            let pem = [read_file(certificate)?, read_file(key)?].concat();
-            let identity = Identity::from_pem(&pem).map_err(|error| {
-                let certificate = certificate.display();
-                let key = key.display();
-                format!(
-                    "{certificate} and {key} cannot be used: {}",
-                    root_cause(&error)
-                )
-            })?;
-            builder = builder.identity(identity);
-        }
+        let builder = match (self.cert_file.as_ref().zip(self.key_file.as_ref()), trust) {
+            (None, None) => builder,
+            (None, Some(trust)) => trust.apply(builder),
+            (Some((certificate, key)), trust) => {
+                let pem = [read_file(certificate)?, read_file(key)?].join(&b'\n');
+                let identified = match trust {
+                    Some(trust) => trust.apply_with_identity(builder, &pem),
+                    None => Identity::from_pem(&pem)
+                        .map(|identity| builder.identity(identity))
+                        .map_err(|error| root_cause(&error)),
+                };
+                identified.map_err(|reason| {
+                    let certificate = certificate.display();
+                    let key = key.display();
+                    format!("{certificate} and {key} cannot be used: {reason}")
+                })?
+            }
+        };
         builder.build().map_err(|error| root_cause(&error))
     }
 }
@@ -235,8 +231,15 @@ fn is_loopback(url: &Url) -> bool {
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
+}
+
+pub(super) fn read_trust(
+    path: &Path,
+    parse: fn(&[u8]) -> Result<Trust, String>,
+) -> Result<Trust, String> {
+    parse(&read_file(path)?).map_err(|reason| format!("{} {reason}", path.display()))
 }
 
 impl Client {

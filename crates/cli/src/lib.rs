@@ -18,7 +18,6 @@ mod table;
 pub mod terminal;
 mod text;
 mod time;
-mod tls;
 mod topics;
 
 use std::process::ExitCode;

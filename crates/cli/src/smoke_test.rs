@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use reqwest::Url;
 use sluice_api_types::health::{ComponentStatus, ReadyzResponse};
-use sluice_runtime::{http_client_builder, root_cause};
+use sluice_runtime::{Trust, http_client_builder, root_cause};
 
-use crate::admin_port::Failure;
+use crate::admin_port::{Failure, read_trust};
 use crate::exit_status::{EXIT_UNAVAILABLE, EXIT_UNHEALTHY, EXIT_USAGE};
 use crate::terminal::{print_stdout, printable};
-use crate::tls::{Trust, client_config};
 
 /// More requests than nodes, so that each node probably gets one.
 const REQUESTS: usize = 9;
@@ -53,7 +52,7 @@ fn http_client(args: &Args) -> Result<reqwest::Client, String> {
         // A Service chooses a node for each connection.
         .pool_max_idle_per_host(0);
     if let Some(path) = &args.server_cert_file {
-        builder = builder.tls_backend_preconfigured(client_config(Trust::pinned(path)?, None)?);
+        builder = read_trust(path, Trust::pinned)?.apply(builder);
     }
     builder.build().map_err(|error| root_cause(&error))
 }

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reqwest::Url;
-use sluice_formats::{
-    SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics, WorkerConfig, check_certificates,
-};
+use sluice_formats::{SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics, WorkerConfig};
+use sluice_runtime::Trust;
 use sluice_types::{Pattern, QueueName, TopicName};
 use toml::Value;
 
@@ -187,6 +186,6 @@ fn credentials(
 
 fn read_certificates(path: &Path) -> Result<Vec<u8>, String> {
     let pem = std::fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
-    check_certificates(&pem).map_err(|refused| refused.to_string())?;
+    Trust::ca_file(&pem)?;
     Ok(pem)
 }

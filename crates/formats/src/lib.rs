@@ -39,6 +39,6 @@ pub use schema_registry::{
     CachedSchemaRegistry, ReadSchema, RegisteredSchema, Registration, RegistrationError,
     SchemaDefinition, SchemaDocument, SchemaDraft, SchemaError, SchemaQuery, SchemaReference,
     SchemaRegistryConfig, SchemaRegistryCredentials, SchemaRights, SchemaTopics, SubjectRights,
-    check_certificates, topic_of_subject,
+    topic_of_subject,
 };
 pub use worker::{WORKER_VARIABLE, WorkerConfig, run_worker};

@@ -7,11 +7,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Certificate, ClientBuilder, Identity, Url};
+use reqwest::{ClientBuilder, Identity, Url};
 use serde::Deserialize;
 use sluice_access::webhook::Secret;
 use sluice_access_rules::{Mode, Rules};
 use sluice_config::{PushSettings, UrlPrefix};
+use sluice_runtime::Trust;
 use sluice_types::{PushSpec, RoleName, SecretName};
 use tokio::task::spawn_blocking;
 
@@ -143,18 +144,19 @@ impl Target {
 
 impl Tls {
     /// The error continues a sentence about the secret's file.
-    pub(crate) fn configure(&self, mut client: ClientBuilder) -> Result<ClientBuilder, String> {
-        if let Some(pem) = &self.ca {
-            let found = Certificate::from_pem_bundle(pem.as_bytes()).ok();
-            let found = found.filter(|all| !all.is_empty());
-            client =
-                client.tls_certs_only(found.ok_or("needs a certificate in PEM in its ca_file")?);
-        }
-        if let Some(pem) = &self.identity {
-            let wrong = "needs a certificate and a key in PEM in its certificate_file and key_file";
-            client = client.identity(Identity::from_pem(pem.as_bytes()).map_err(|_| wrong)?);
-        }
-        Ok(client)
+    pub(crate) fn configure(&self, client: ClientBuilder) -> Result<ClientBuilder, String> {
+        let trust = self.ca.as_ref().map(|pem| Trust::ca_file(pem.as_bytes()));
+        let trust = trust
+            .transpose()
+            .map_err(|_| "needs a certificate in PEM in its ca_file")?;
+        let configured = match (trust, self.identity.as_ref().map(String::as_bytes)) {
+            (None, None) => Some(client),
+            (Some(trust), None) => Some(trust.apply(client)),
+            (Some(trust), Some(pem)) => trust.apply_with_identity(client, pem).ok(),
+            (None, Some(pem)) => Identity::from_pem(pem).ok().map(|it| client.identity(it)),
+        };
+        let wrong = "needs a certificate and a key in PEM in its certificate_file and key_file";
+        configured.ok_or_else(|| wrong.to_owned())
     }
 }
 

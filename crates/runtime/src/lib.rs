@@ -16,6 +16,7 @@ mod response_budget;
 mod scraped_gauges;
 mod tasks;
 pub mod telemetry;
+mod tls;
 pub mod work;
 
 pub use backoff::Backoff;
@@ -29,3 +30,4 @@ pub use permits::{Permit, Permits};
 pub use response_budget::{HeldBytes, ResponseBudget, StreamedResponse, WaitingShare};
 pub use scraped_gauges::register_scraped;
 pub use tasks::{TaskFailure, Tasks};
+pub use tls::{Trust, certificate_subject};

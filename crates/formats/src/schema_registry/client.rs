@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, RequestBuilder, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sluice_runtime::{http_client_builder, root_cause};
+use sluice_runtime::{Trust, http_client_builder, root_cause};
 
 use super::config::{SchemaRegistryConfig, SchemaRegistryCredentials};
 use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery};
@@ -370,8 +370,8 @@ impl SchemaRegistryEndpoint {
             .no_proxy()
             .redirect(Policy::none());
         if let Some(pem) = &config.certificates {
-            let certificates = Certificate::from_pem_bundle(pem);
-            http = http.tls_certs_only(certificates.map_err(|error| error.to_string())?);
+            let trust = Trust::ca_file(pem).map_err(|reason| format!("the ca_file {reason}"))?;
+            http = trust.apply(http);
         } else if parsed.scheme() == "http" {
             // HTTP needs no CA certificates, and some machines have none.
             http = http.tls_certs_only([]);
@@ -491,18 +491,6 @@ fn context_of_url(url: &str) -> String {
 
 fn path_segment(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED_CHARS).to_string()
-}
-
-/// Checks that `pem` is a list of certificates in PEM format.
-///
-/// # Errors
-/// Returns the reason, as a text that follows the name of the file.
-pub fn check_certificates(pem: &[u8]) -> Result<(), &'static str> {
-    match Certificate::from_pem_bundle(pem) {
-        Ok(certificates) if !certificates.is_empty() => Ok(()),
-        Ok(_) => Err("contains no certificate"),
-        Err(_) => Err("contains no valid certificates in PEM format"),
-    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,6 @@ mod sharing;
 #[cfg(test)]
 mod tests;
 
-pub use client::check_certificates;
 pub use config::{SchemaRegistryConfig, SchemaRegistryCredentials, SchemaTopics};
 pub use documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
 pub(crate) use schemas::HIDDEN;

@@ -65,7 +65,7 @@ pub struct KafkaLogin {
 }
 
 /// The properties with which the node itself may show a certificate. A user replaces all of them.
-const CERTIFICATE_PROPERTIES: &[&str] = &[
+pub(super) const CERTIFICATE_PROPERTIES: &[&str] = &[
     "ssl.certificate.location",
     "ssl.certificate.pem",
     "ssl.key.location",

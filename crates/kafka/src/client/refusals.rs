@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use rdkafka::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_runtime::certificate_subject;
 use sluice_types::{GroupId, QueueName, TopicName};
 
-use super::code_to_error;
+use super::login::CERTIFICATE_PROPERTIES;
 use super::oauth::{has_user_token, subject_of_user_token};
+use super::{NodeCredentials, code_to_error};
 use crate::{AclOperation, Error};
 
 const MAX_NAMED_TOPICS: usize = 5;
@@ -117,7 +119,7 @@ impl fmt::Display for NeededResource {
 }
 
 /// The Kafka user of a client, as the subject of a sentence. Only the brokers know which principal a
-/// token or a certificate stands for, so a token is named by its subject or its OAuth client.
+/// token or a certificate stands for, so these are named by their subject, or by the OAuth client.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientUser(Arc<str>);
 
@@ -132,7 +134,10 @@ impl ClientUser {
         let username = username.filter(|_| mechanism != Some("OAUTHBEARER"));
         Self(match (protocol.as_str(), username) {
             ("plaintext", _) => "the user ANONYMOUS".into(),
-            ("ssl", _) => "the user of Sluice's certificate".into(),
+            ("ssl", _) => match subject_of_certificate(settings) {
+                Some(subject) => format!("the user of the certificate for {subject:.200}").into(),
+                None => "the user of Sluice's certificate".into(),
+            },
             _ if has_user_token(settings) => match subject_of_user_token(settings) {
                 Some(subject) => format!("the user of the token for {subject:.200}").into(),
                 None => "the user of the client's token".into(),
@@ -157,6 +162,14 @@ impl ClientUser {
             None => code_to_error(code),
         }
     }
+}
+
+/// *Blocks,* as the creation of the client does, which reads the same files.
+fn subject_of_certificate(settings: &ClientConfig) -> Option<String> {
+    let set = CERTIFICATE_PROPERTIES
+        .iter()
+        .filter_map(|&name| Some((name.to_owned(), settings.get(name)?.to_owned())));
+    certificate_subject(&NodeCredentials::default().certificate_chain(&set.collect()))
 }
 
 impl fmt::Display for ClientUser {
@@ -184,6 +197,29 @@ mod tests {
         let jwt = "e30.eyJzdWIiOiJhbm4ifQ.c2ln";
         assert_eq!(user(jwt), "the user of the token for ann");
         assert_eq!(user("opaque"), "the user of the client's token");
+    }
+
+    #[test]
+    fn the_user_of_a_certificate_is_named_by_its_subject() {
+        let certificate = "\
+-----BEGIN CERTIFICATE-----
+MIIBmTCCAT+gAwIBAgIUfEUSygJCqAYE9bKWqgwJ0zeseeswCgYIKoZIzj0EAwIw
+ITENMAsGA1UECgwEU2hvcDEQMA4GA1UEAwwHYmlsbGluZzAgFw0yNzAxMTAwODA4
+NTZaGA8yMTI2MTIxNzA4MDg1NlowITENMAsGA1UECgwEU2hvcDEQMA4GA1UEAwwH
+YmlsbGluZzBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABF3fwYPnwWrWdwA361MR
+gWRgUNp062PcCV8RbgcvhSNuFAzUOw/XK9kmIrmG5XxTQhwx63iqqzbUmKx2U7aL
+afajUzBRMB0GA1UdDgQWBBRhxUu105EcTbpTpCJN2tMz1BZW6jAfBgNVHSMEGDAW
+gBRhxUu105EcTbpTpCJN2tMz1BZW6jAPBgNVHRMBAf8EBTADAQH/MAoGCCqGSM49
+BAMCA0gAMEUCIQDbwW9lCCQ5SvVOZzkwJWhWc/PIgqWYBdHT1R3RFJ4n1AIgdIyk
+TrRhKPHF3If5bKp/prut1V8xUj65YQUUVuWF3gY=
+-----END CERTIFICATE-----";
+        let mut settings = ClientConfig::new();
+        settings.set("security.protocol", "SSL");
+        settings.set("ssl.certificate.pem", certificate);
+        assert_eq!(
+            ClientUser::of(&settings).to_string(),
+            "the user of the certificate for CN=billing,O=Shop"
+        );
     }
 
     #[test]

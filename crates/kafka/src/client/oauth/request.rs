@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use form_urlencoded::byte_serialize;
+use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client};
 use serde::Deserialize;
-use sluice_runtime::{http_client_builder, root_cause};
+use sluice_runtime::{Trust, http_client_builder, root_cause};
 use sluice_types::{Clock, KafkaTokenError, SystemClock};
 use tokio::time::Instant;
 
@@ -122,8 +122,8 @@ fn http_client(settings: &OidcSettings) -> Result<Client, String> {
                 fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?
             }
         };
-        let certificates = Certificate::from_pem_bundle(&pem);
-        http = http.tls_certs_only(certificates.map_err(|error| root_cause(&error))?);
+        let trust = Trust::ca_file(&pem).map_err(|reason| format!("the list of CAs {reason}"))?;
+        http = trust.apply(http);
     } else if settings.url.scheme() == "http" {
         // HTTP needs no certificates, and some machines have none. A proxy would see the secret.
         http = http.tls_certs_only([]).no_proxy();

@@ -1,27 +1,30 @@
-//! Decides which certificate of a node the commands accept.
+//! Decides which certificate of a server an HTTP client accepts, if it does not use the CAs of the
+//! system. Every `ca_file` goes through this, so that all accept the same certificates.
 
-use std::path::Path;
 use std::sync::Arc;
 
+use reqwest::ClientBuilder;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{
+    WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
+};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
 };
-use sluice_runtime::crypto_provider;
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::SubjectAltName;
 
-use super::admin_port::read_file;
+use crate::crypto_provider;
 
-/// The certificates that a command accepts from a node.
+/// The certificates that a client accepts from a server.
 #[derive(Debug)]
-pub(super) enum Trust {
+pub enum Trust {
     /// Only this one, whatever its names, its issuer and its expiry are. A command beside a node
     /// connects to an address that the certificate seldom names, and the CA is not always at hand.
     Pinned(CertificateDer<'static>),
@@ -33,62 +36,83 @@ pub(super) enum Trust {
 }
 
 impl Trust {
-    /// Accepts only the first certificate in a file.
-    pub(super) fn pinned(path: &Path) -> Result<Self, String> {
-        Ok(Self::Pinned(certificates(path)?.remove(0)))
+    /// Accepts only the first certificate in `pem`.
+    ///
+    /// # Errors
+    /// Why `pem` cannot be used, as a text that follows the name of its file.
+    pub fn pinned(pem: &[u8]) -> Result<Self, String> {
+        Ok(Self::Pinned(certificates(pem)?.remove(0)))
     }
 
-    pub(super) fn ca_file(path: &Path) -> Result<Self, String> {
-        let listed = certificates(path)?;
+    /// Accepts the certificates in `pem`, and those that they have issued.
+    ///
+    /// # Errors
+    /// As [`pinned`](Self::pinned).
+    pub fn ca_file(pem: &[u8]) -> Result<Self, String> {
+        let listed = certificates(pem)?;
         let mut roots = RootCertStore::empty();
         for certificate in &listed {
             let added = roots.add(certificate.clone());
-            added.map_err(|error| format!("{} cannot be used: {error}", path.display()))?;
+            added.map_err(|error| format!("cannot be used: {error}"))?;
         }
         Ok(Self::CaFile { listed, roots })
     }
+
+    /// Makes a client accept only these certificates. It then ignores its other settings for TLS.
+    pub fn apply(self, client: ClientBuilder) -> ClientBuilder {
+        with_config(client, self.config().with_no_client_auth())
+    }
+
+    /// Does the same for a client that shows a certificate. `identity` has that and its key, in PEM.
+    ///
+    /// # Errors
+    /// Why `identity` cannot be used.
+    pub fn apply_with_identity(
+        self,
+        client: ClientBuilder,
+        identity: &[u8],
+    ) -> Result<ClientBuilder, String> {
+        let chain = certificates(identity).map_err(|_| "there is no certificate in PEM format")?;
+        let key = PrivateKeyDer::from_pem_slice(identity)
+            .map_err(|_| "there is no private key in PEM format")?;
+        let config = self.config().with_client_auth_cert(chain, key);
+        let config = config.map_err(|error| error.to_string())?;
+        Ok(with_config(client, config))
+    }
+
+    fn config(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        let provider = crypto_provider();
+        let verifier = Arc::new(Verifier {
+            trust: self,
+            algorithms: provider.signature_verification_algorithms,
+        });
+        ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("ring has ciphers for the default versions of TLS")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+    }
 }
 
-/// The files of a client certificate, in PEM.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClientFiles<'a> {
-    pub(super) cert_file: &'a Path,
-    pub(super) key_file: &'a Path,
+fn with_config(client: ClientBuilder, mut config: ClientConfig) -> ClientBuilder {
+    // reqwest offers this only with a configuration of its own.
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    client.tls_backend_preconfigured(config)
 }
 
-/// # Errors
-/// If a file cannot be read or used.
-pub(super) fn client_config(
-    trust: Trust,
-    client: Option<ClientFiles<'_>>,
-) -> Result<ClientConfig, String> {
-    let provider = crypto_provider();
-    let verifier = Arc::new(Verifier {
-        trust,
-        algorithms: provider.signature_verification_algorithms,
-    });
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| format!("TLS cannot be configured: {error}"))?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let Some(client) = client else {
-        return Ok(builder.with_no_client_auth());
-    };
-    let chain = certificates(client.cert_file)?;
-    let key_file = client.key_file.display();
-    let key = PrivateKeyDer::from_pem_slice(&read_file(client.key_file)?)
-        .map_err(|_| format!("{key_file} contains no private key in PEM format"))?;
-    builder
-        .with_client_auth_cert(chain, key)
-        .map_err(|error| format!("{key_file} cannot be used: {error}"))
+/// Returns the subject of the first certificate in `pem`, such as `CN=billing,O=Shop`. By default,
+/// Kafka names the user of a certificate that way.
+pub fn certificate_subject(pem: &[u8]) -> Option<String> {
+    let der = CertificateDer::from_pem_slice(pem).ok()?;
+    let certificate = CertificateInner::<Raw>::from_der(&der).ok()?;
+    Some(certificate.tbs_certificate().subject().to_string())
 }
 
 /// Returns at least one certificate.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = parsed.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| format!("{} contains no certificate in PEM format", path.display()))
+    found.ok_or("contains no certificate in PEM format")
 }
 
 /// Checks the dates and the name of a certificate that is itself trusted. rustls would refuse the

@@ -2,10 +2,12 @@
 //! `limits.produce_buffer_bytes`.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 
 use sluice_config::LimitSettings;
 use sluice_runtime::{Budget, Reservation};
 use sluice_types::{Limit, PrincipalName};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::problem::{Code, Problem};
 
@@ -14,6 +16,12 @@ const KIB: usize = 1024;
 /// The largest body of a request that writes no records. It stays in memory as long as the request
 /// waits.
 pub const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
+
+/// The largest arguments of a call. With their defaults, they can be longer than the client's body.
+pub(crate) const MAX_ARGUMENT_BYTES: usize = 2 * MAX_CONTROL_BODY_BYTES;
+
+/// The memory for which the acknowledgements of other nodes wait if their budget is full.
+const RESERVE_BYTES: usize = 2 * MAX_ARGUMENT_BYTES;
 
 /// The size up to which bodies are not counted, so that small requests are always accepted. The
 /// HTTP server reads this much of a body for each connection in any case.
@@ -29,6 +37,9 @@ pub struct RequestMemory {
     bodies: Budget,
     /// Separate, because other requests keep their bodies for as long as they wait.
     acknowledgements: Budget,
+    /// See [`RESERVE_BYTES`]. They cannot wait for the budget itself: two nodes could fill theirs with
+    /// acknowledgements for each other.
+    reserve: Arc<Semaphore>,
     /// The division of the share of `anonymous` in `bodies` among the addresses of unverified
     /// senders.
     by_address: Budget,
@@ -39,6 +50,7 @@ impl RequestMemory {
         let bodies = Budget::bytes(limits.other_body_bytes());
         Self {
             acknowledgements: Budget::bytes(limits.other_body_bytes()),
+            reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
             by_address: Budget::bytes(bodies.max_reservation()),
             bodies,
         }
@@ -92,9 +104,28 @@ fn network_of(address: IpAddr) -> IpAddr {
 pub struct BodyReservation {
     bytes: usize,
     counted: Option<Reservation>,
+    _of_reserve: Option<OwnedSemaphorePermit>,
 }
 
 impl BodyReservation {
+    /// Waits for memory for an acknowledgement of at most [`MAX_ARGUMENT_BYTES`] from another node.
+    /// Its body stays there meanwhile, and counts in that node's budget.
+    pub(crate) async fn for_forwarded_acknowledgement(
+        memory: &RequestMemory,
+        principal: Option<&PrincipalName>,
+        bytes: usize,
+    ) -> Self {
+        let mut reservation = Self::default();
+        if reservation.grow(memory, principal, true, bytes).is_ok() {
+            return reservation;
+        }
+        let waiting = Arc::clone(&memory.reserve).acquire_many_owned(bytes as u32);
+        Self {
+            _of_reserve: Some(waiting.await.expect("the semaphore is never closed")),
+            ..reservation
+        }
+    }
+
     /// Reserves memory for more bytes of the body.
     ///
     /// # Errors
@@ -159,7 +190,28 @@ impl BodyReservation {
 
 #[cfg(test)]
 mod tests {
+    use std::iter::from_fn;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn a_forwarded_acknowledgement_waits_for_memory_that_only_others_of_its_kind_hold() {
+        const BYTES: usize = 1 << 20;
+        let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
+        let budget = memory.acknowledgements.clone();
+        let _of_own_clients = budget.force_reserve(memory.acknowledgements.limit());
+        let forwarded = || BodyReservation::for_forwarded_acknowledgement(&memory, None, BYTES);
+        let mut served = Vec::from_iter(from_fn(|| forwarded().now_or_never()).take(100));
+        assert_eq!(served.len(), RESERVE_BYTES / BYTES);
+
+        let mut waiting = pin!(forwarded());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        served.pop();
+        assert!(waiting.now_or_never().is_some());
+    }
 
     #[test]
     fn large_bodies_leave_capacity_for_small_ones_for_acknowledgements_and_for_other_principals() {

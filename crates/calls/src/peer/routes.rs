@@ -19,16 +19,13 @@ use tracing::Span;
 use super::heads::CallHead;
 use super::kinds::Kind;
 use super::{CallPermit, arguments};
-use crate::memory::{BodyReservation, MAX_CONTROL_BODY_BYTES};
+use crate::memory::{BodyReservation, MAX_ARGUMENT_BYTES};
 use crate::overload::Gate;
 use crate::problem::{Problem, body_too_large, truncated_body};
 use crate::{
     Addressed, AttachedRecords, Call, LocalNode, Payload, Recipient, Requester, ServedCall,
     WhenBusy, admit_call,
 };
-
-/// The largest arguments of a call. With their defaults, they can be longer than the client's body.
-const MAX_ARGUMENT_BYTES: usize = 2 * MAX_CONTROL_BODY_BYTES;
 
 type Serving<'a> = LocalBoxFuture<'a, Result<Returned, Problem>>;
 type QueryHandler<S> = for<'a> fn(&'a S, IncomingCall<'a>) -> Serving<'a>;
@@ -243,7 +240,8 @@ impl IncomingCall<'_> {
     /// body, and stay with the other node unless they fit. A query has no `caller`, and no records.
     ///
     /// # Errors
-    /// If they are incomplete, too large, or not of this type. 429 if there is no memory for them.
+    /// If they are incomplete, too large, or not of this type. 429 if there is no memory for them,
+    /// except that an acknowledgement waits.
     pub(super) async fn read<T: DeserializeOwned>(
         self,
         caller: Option<&Caller>,
@@ -251,7 +249,9 @@ impl IncomingCall<'_> {
         let record_bytes = self.head.record_bytes;
         let argument_bytes = self.body.length().saturating_sub(record_bytes.unwrap_or(0));
         let principal = caller.and_then(Caller::sharing_principal);
-        let memory = self.reserve_for_arguments(principal, argument_bytes)?;
+        let memory = self
+            .reserve_for_arguments(principal, argument_bytes)
+            .await?;
         let buffered_bytes = match caller.zip(record_bytes) {
             Some((caller, bytes)) => Some(self.reserve_for_records(caller, bytes)?),
             None => None,
@@ -268,7 +268,7 @@ impl IncomingCall<'_> {
         })
     }
 
-    fn reserve_for_arguments(
+    async fn reserve_for_arguments(
         &self,
         principal: Option<&PrincipalName>,
         bytes: usize,
@@ -277,12 +277,15 @@ impl IncomingCall<'_> {
             return Err(body_too_large(MAX_ARGUMENT_BYTES));
         }
         let memory = &self.node.request_memory;
-        let is_acknowledgement = self.when_busy == WhenBusy::Acknowledge;
         // A command has passed its principal's share on the entry node. One owner gets the commands
-        // of all nodes, so a share here would refuse acknowledgements while half the memory is free.
+        // of all nodes, so a share here would refuse them while half the memory is free.
         let principal = principal.filter(|_| !self.is_command);
+        if self.when_busy == WhenBusy::Acknowledge {
+            let waiting = BodyReservation::for_forwarded_acknowledgement(memory, principal, bytes);
+            return Ok(waiting.await);
+        }
         let mut reservation = BodyReservation::default();
-        reservation.grow(memory, principal, is_acknowledgement, bytes)?;
+        reservation.grow(memory, principal, false, bytes)?;
         Ok(reservation)
     }
 

@@ -101,7 +101,7 @@ async fn the_arguments_of_open_calls_cannot_exceed_the_memory_of_their_owner() {
 async fn an_owner_accepts_the_commands_of_a_principal_that_has_used_its_share() {
     let owner = LocalNode::for_tests();
     let limit = owner.config.limits.other_body_bytes() as usize;
-    let read = |is_command| read_large_call(&owner, WhenBusy::Acknowledge, is_command, None);
+    let read = |is_command| read_large_call(&owner, WhenBusy::Serve, is_command, None);
     let mut open = Vec::new();
     while let Ok(call) = read(false).await {
         open.push(call);

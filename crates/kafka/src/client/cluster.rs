@@ -377,48 +377,48 @@ impl KafkaCluster {
         deadline: Deadline,
     ) -> Result<ffi::TopicsMetadata, Error> {
         let request = |wait| ffi::topics_metadata(self.native(), topics, wait);
-        self.ask_any_broker(deadline, request)
+        self.fetch_metadata(deadline, request)
     }
 
     /// Fetches the metadata of all topics that Kafka shows.
     pub(crate) fn all_metadata(&self, deadline: Deadline) -> Result<ffi::TopicsMetadata, Error> {
-        self.ask_any_broker(deadline, |wait| ffi::all_metadata(self.native(), wait))
+        self.fetch_metadata(deadline, |wait| ffi::all_metadata(self.native(), wait))
     }
 
     /// Fetches the list of brokers.
     pub(crate) fn brokers(&self, deadline: Deadline) -> Result<Vec<BrokerMetadata>, Error> {
         let request = |wait| ffi::brokers_metadata(self.native(), wait);
-        Ok(self.ask_any_broker(deadline, request)?.brokers)
+        Ok(self.fetch_metadata(deadline, request)?.brokers)
     }
 
-    /// Repeats a request for metadata until a broker responds. `request` gets the time for one
-    /// attempt.
-    fn ask_any_broker(
+    /// [Asks any broker](ask_any_broker), and stops early if all are down or refuse the login.
+    fn fetch_metadata(
         &self,
         deadline: Deadline,
         request: impl Fn(Duration) -> Result<ffi::TopicsMetadata, KafkaError>,
     ) -> Result<ffi::TopicsMetadata, Error> {
-        loop {
-            self.run_callbacks();
+        self.run_callbacks();
+        if self.outage().is_confirmed(Instant::now()) {
+            self.check_login()?;
+            return Err(no_response_error());
+        }
+        let timed_request = |wait| {
             let asked_at = Instant::now();
-            if self.outage().is_confirmed(asked_at) {
-                self.check_login()?;
-                return Err(no_response_error());
+            request(wait).map(|metadata| (asked_at, metadata))
+        };
+        let may_repeat = |_: &KafkaError| {
+            self.check_login().is_ok() && !self.outage().note_timeout(Instant::now())
+        };
+        match ask_any_broker(deadline, timed_request, may_repeat) {
+            Ok((asked_at, metadata)) => {
+                self.note_response(asked_at);
+                let addresses = metadata.brokers.iter().map(known_brokers::address);
+                self.note_brokers(addresses.collect());
+                Ok(metadata)
             }
-            match request(try_timeout(deadline)) {
-                Ok(metadata) => {
-                    self.note_response(asked_at);
-                    let addresses = metadata.brokers.iter().map(known_brokers::address);
-                    self.note_brokers(addresses.collect());
-                    return Ok(metadata);
-                }
-                Err(error) => {
-                    self.check_login()?;
-                    let now = Instant::now();
-                    if self.outage().note_timeout(now) || now >= deadline.instant() {
-                        return Err(unreachable_error(&error));
-                    }
-                }
+            Err(error) => {
+                self.check_login()?;
+                Err(unreachable_error(&error))
             }
         }
     }
@@ -534,12 +534,22 @@ fn count_as_i32(partitions: usize) -> i32 {
     i32::try_from(partitions).unwrap_or(i32::MAX)
 }
 
-/// Returns the time for one attempt. It is short, so that refused credentials are noticed between
-/// attempts.
-fn try_timeout(deadline: Deadline) -> Duration {
-    deadline
-        .remaining()
-        .clamp(Duration::from_millis(1), Duration::from_secs(1))
+/// *Blocks.* Repeats a request until a broker responds, or `may_repeat` says no. `request` gets the time
+/// for one attempt. That is short, so that a frozen broker or refused credentials do not use up the deadline.
+pub(crate) fn ask_any_broker<T>(
+    deadline: Deadline,
+    request: impl Fn(Duration) -> Result<T, KafkaError>,
+    may_repeat: impl Fn(&KafkaError) -> bool,
+) -> Result<T, KafkaError> {
+    loop {
+        let wait = deadline
+            .remaining()
+            .clamp(Duration::from_millis(1), Duration::from_secs(1));
+        match request(wait) {
+            Err(error) if may_repeat(&error) && !deadline.remaining().is_zero() => {}
+            result => return result,
+        }
+    }
 }
 
 fn unreachable_error(error: &KafkaError) -> Error {

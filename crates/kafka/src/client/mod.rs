@@ -36,6 +36,7 @@ pub use client_config::{
 };
 pub(crate) use closer::ClosedOnDrop;
 pub use closer::Closer;
+pub(crate) use cluster::ask_any_broker;
 pub use cluster::{CurrentCluster, KafkaCluster};
 pub use context::KafkaEvent;
 pub(crate) use context::{CallbackContext, CommitEvent, QueueEvent, RawTopicPartition};

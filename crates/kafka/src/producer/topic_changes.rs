@@ -15,13 +15,10 @@ use sluice_types::TopicName;
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::client::ffi;
+use crate::client::{ask_any_broker, ffi};
 
 /// How long a change is kept. By then, every producer has refreshed its metadata by itself.
 const MAX_AGE: Duration = Duration::from_secs(600);
-
-/// How long one broker is waited for. It may be frozen, while the topic's leaders work.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When each topic last changed.
 #[derive(Default)]
@@ -79,14 +76,8 @@ impl TopicChanges {
         if outdated.is_empty() {
             return Ok(());
         }
-        loop {
-            let wait = ATTEMPT_TIMEOUT.min(deadline.remaining());
-            match ffi::topics_metadata(producer, &outdated, wait) {
-                Ok(_) => break,
-                Err(error) if is_timeout(&error) && !deadline.remaining().is_zero() => {}
-                Err(_) => return Err(Error::KafkaTimeout),
-            }
-        }
+        let request = |wait| ffi::topics_metadata(producer, &outdated, wait);
+        ask_any_broker(deadline, request, is_timeout).map_err(|_| Error::KafkaTimeout)?;
         let mut fetched_at = known_until.fetched_at.lock();
         fetched_at.retain(|_, at| at.elapsed() < MAX_AGE);
         fetched_at.extend(outdated.into_iter().map(|topic| (topic.clone(), asked_at)));

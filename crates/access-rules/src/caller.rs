@@ -1,4 +1,7 @@
 //! Describes the sender of a request and the sender's rights.
+//!
+//! The rules allow a Kafka login everything, and only Kafka knows its ACLs. So nothing here says that a
+//! caller with a Kafka user may see a topic, group or queue: the methods `rules_*` only rule names out.
 
 use std::mem;
 use std::sync::Arc;
@@ -45,19 +48,6 @@ pub struct IdentifiedSender {
     pub principal: Principal,
     /// The kind of credential with which the principal has authenticated.
     pub credential: CredentialKind,
-}
-
-/// What Kafka's ACLs let a caller's Kafka user do with a topic. The rules allow a login everything, so
-/// no check of a topic works without this. It does not matter for a caller without a Kafka user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TopicAcl {
-    /// Nothing, or Kafka has not been asked.
-    Hidden,
-    Describe,
-    Read,
-    /// Kafka itself decides: the topic comes from its response to the caller's user, or goes into a
-    /// request of that user. Never use it for what the node has read or remembers.
-    LeftToKafka,
 }
 
 /// The error for a request that the access rules do not allow.
@@ -259,7 +249,7 @@ impl Caller {
         };
         for topic in topics
             .iter()
-            .filter(|topic| !self.can_read(topic, TopicAcl::LeftToKafka))
+            .filter(|topic| self.rules_refuse_reading(topic))
         {
             for required in identity.rights().filters(topic) {
                 let of_topic = filter.required.entry(topic.clone()).or_default();
@@ -269,12 +259,11 @@ impl Caller {
         filter
     }
 
-    /// Returns whether the caller may know of a topic, because it may read, write or manage it.
-    pub fn can_describe(&self, topic: &TopicName, acl: TopicAcl) -> bool {
-        let rules_allow = self.can_read_some(topic, TopicAcl::LeftToKafka)
-            || self.can_write(topic)
-            || self.is_allowed(|identity| identity.rights().can_manage_topic(topic));
-        rules_allow && (acl != TopicAcl::Hidden || self.kafka_user().is_none())
+    /// Returns whether the rules hide a topic, because the caller may not read, write or manage it.
+    pub fn rules_hide_topic(&self, topic: &TopicName) -> bool {
+        self.rules_hide_records(topic)
+            && !self.can_write(topic)
+            && !self.is_allowed(|identity| identity.rights().can_manage_topic(topic))
     }
 
     /// Returns how far the caller may go with the topics that it manages; `None` if it has no bounds.
@@ -285,23 +274,17 @@ impl Caller {
         is_bounded.then(|| rights.topic_bounds())
     }
 
-    /// Returns whether the caller may read at least some records of a topic.
-    pub fn can_read_some(&self, topic: &TopicName, acl: TopicAcl) -> bool {
-        let rules_allow = self.is_allowed(|identity| {
+    /// Returns whether the rules hide every record of a topic.
+    pub fn rules_hide_records(&self, topic: &TopicName) -> bool {
+        !self.is_allowed(|identity| {
             let rights = identity.rights();
             rights.can_read(topic) || rights.filters(topic).next().is_some()
-        });
-        rules_allow && self.kafka_lets_read(acl)
+        })
     }
 
-    /// Returns whether the caller may read all records of a topic. Unlike [`check`](Self::check), this reports
-    /// nothing.
-    pub fn can_read(&self, topic: &TopicName, acl: TopicAcl) -> bool {
-        self.is_allowed(|identity| identity.rights().can_read(topic)) && self.kafka_lets_read(acl)
-    }
-
-    fn kafka_lets_read(&self, acl: TopicAcl) -> bool {
-        matches!(acl, TopicAcl::Read | TopicAcl::LeftToKafka) || self.kafka_user().is_none()
+    /// Returns whether the rules refuse reading a topic without a filter.
+    pub fn rules_refuse_reading(&self, topic: &TopicName) -> bool {
+        !self.is_allowed(|identity| identity.rights().can_read(topic))
     }
 
     /// Returns whether the caller may write to a topic. Unlike [`check`](Self::check), this reports
@@ -310,10 +293,17 @@ impl Caller {
         self.is_allowed(|identity| identity.rights().can_write(topic))
     }
 
-    /// Returns whether the rules give the caller all of these rights. Unlike [`check`](Self::check),
-    /// this reports nothing. It knows no ACLs, so it alone never decides that a name may be shown.
-    pub fn has_rights(&self, required: &RequiredRights<'_>) -> bool {
-        self.is_allowed(|identity| identity.rights().missing(required).is_empty())
+    /// Returns whether the rules refuse one of these rights. Unlike [`check`](Self::check), this reports
+    /// nothing.
+    pub fn rules_refuse(&self, required: &RequiredRights<'_>) -> bool {
+        !self.is_allowed(|identity| identity.rights().missing(required).is_empty())
+    }
+
+    /// Returns whether the caller is sure to have all of these rights. It is not if the ACLs of its Kafka
+    /// user also decide about one of them.
+    pub fn is_granted(&self, required: &RequiredRights<'_>) -> bool {
+        let needs_acls = self.kafka_user().is_some() && required.has_kafka_resource();
+        !needs_acls && !self.rules_refuse(required)
     }
 
     /// Returns whether there can be a topic to which the caller may write.

@@ -279,11 +279,7 @@ deny = ["payments.cards"]
             let file = format!("[principal.billing]\nroles = ['r']\n[role.r]\n{role}");
             let rules = Rules::parse(&file).unwrap();
             let caller = crate::Caller::for_tests("billing", role);
-            assert_eq!(
-                caller.can_read_some(&topic, crate::TopicAcl::LeftToKafka),
-                is_allowed,
-                "{role}"
-            );
+            assert_eq!(!caller.rules_hide_records(&topic), is_allowed, "{role}");
             let explanation = rules.explain(&billing(), &Right::Read(topic.clone()));
             let grants = matches!(
                 explanation,

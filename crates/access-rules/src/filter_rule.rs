@@ -100,7 +100,7 @@ mod tests {
     }
 
     fn allows(caller: &Caller, topic: &str, filter: Option<&ReadFilter>) -> bool {
-        caller.has_rights(&RequiredRights {
+        caller.is_granted(&RequiredRights {
             read: vec![&topic.parse().unwrap()],
             filter,
             ..RequiredRights::default()

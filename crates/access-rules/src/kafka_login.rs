@@ -198,8 +198,7 @@ mod tests {
     use sluice_types::{CredentialKind, TopicName};
 
     use super::*;
-    use crate::TopicAcl;
-    use crate::{Caller, IdentifiedSender};
+    use crate::{Caller, IdentifiedSender, RequiredRights};
 
     fn alice(rules: &Rules) -> Option<Caller> {
         let sender = IdentifiedSender {
@@ -233,21 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn a_login_sees_a_topic_only_as_far_as_its_acl_allows() {
-        let topic = "orders".parse().unwrap();
-        let allowed = |caller: &Caller, acl| {
-            [
-                caller.can_describe(&topic, acl),
-                caller.can_read_some(&topic, acl),
-                caller.can_read(&topic, acl),
-            ]
+    fn the_rules_alone_grant_a_login_no_topic() {
+        let topic: TopicName = "orders".parse().unwrap();
+        let reading = RequiredRights {
+            read: vec![&topic],
+            ..RequiredRights::default()
         };
         let login = alice(&Rules::of_kafka_logins()).unwrap();
-        assert_eq!(allowed(&login, TopicAcl::Hidden), [false; 3]);
-        assert_eq!(allowed(&login, TopicAcl::Describe), [true, false, false]);
-        assert_eq!(allowed(&login, TopicAcl::Read), [true; 3]);
+        assert!(!login.rules_refuse(&reading));
+        assert!(!login.is_granted(&reading));
         let without_user = Caller::for_tests("billing", "read = ['orders']");
-        assert_eq!(allowed(&without_user, TopicAcl::Hidden), [true; 3]);
+        assert!(without_user.is_granted(&reading));
     }
 
     #[test]
@@ -262,8 +257,8 @@ mod tests {
             let rules = Rules::parse(&text).unwrap().with_kafka_logins().unwrap();
             let caller = alice(&rules).unwrap();
             let allowed = [
-                caller.can_read(&orders, TopicAcl::Read),
-                caller.can_read(&cards, TopicAcl::Read),
+                !caller.rules_refuse_reading(&orders),
+                !caller.rules_refuse_reading(&cards),
                 caller.can_write(&orders),
             ];
             assert_eq!(allowed, expected, "{role}");

@@ -44,8 +44,7 @@ mod value_rule;
 
 pub use bucket::{Bucket, Fraction, NodeShare};
 pub use caller::{
-    AccessDenied, Caller, IdentifiedSender, SessionAccessError, TopicAcl, needed_rights,
-    subscribe_rights,
+    AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights, subscribe_rights,
 };
 pub use certificate::{
     CertificateNames, InvalidMeshHeader, RemoteEnd, certificate_expiries, certificate_expiry,

@@ -67,6 +67,28 @@ impl<'a> RequiredRights<'a> {
         let queue = self.view_queue.or(self.manage_queue);
         self.group.or(queue.map(QueueName::group))
     }
+
+    /// Returns whether it names something that Kafka has ACLs for. The pattern lists every field, so
+    /// that a new one does not compile until somebody has decided about it.
+    pub(crate) fn has_kafka_resource(&self) -> bool {
+        let Self {
+            read,
+            write,
+            group,
+            view_queue,
+            manage_queue,
+            push_queue,
+            manage_topic,
+            filter: _,
+            group_acl: _,
+            view_schema: _,
+            register_schemas: _,
+            admin: _,
+        } = self;
+        let has_topic = !read.is_empty() || !write.is_empty() || manage_topic.is_some();
+        let has_queue = view_queue.is_some() || manage_queue.is_some() || push_queue.is_some();
+        has_topic || has_queue || group.is_some()
+    }
 }
 
 impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {

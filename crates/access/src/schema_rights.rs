@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use sluice_access_rules::{Caller, RequiredRights, TopicAcl};
+use sluice_access_rules::{Caller, RequiredRights};
 use sluice_formats::{SchemaRights, SubjectRights, topic_of_subject};
 use sluice_kafka::Kafka;
 use sluice_kafka::admin::Admin;
@@ -42,9 +42,8 @@ impl SubjectRights for CallerRights {
             let topics = subjects
                 .iter()
                 .filter_map(|subject| topic_of_subject(subject));
-            let topics: BTreeSet<TopicName> = topics
-                .filter(|it| caller.can_read_some(it, TopicAcl::LeftToKafka))
-                .collect();
+            let topics: BTreeSet<TopicName> =
+                topics.filter(|it| !caller.rules_hide_records(it)).collect();
             if !caller.has_kafka_login() {
                 return Ok(!topics.is_empty());
             }
@@ -60,5 +59,5 @@ impl SubjectRights for CallerRights {
 }
 
 fn can_view(caller: &Caller, subject: &str) -> bool {
-    caller.has_rights(&RequiredRights::viewing_schemas(subject))
+    caller.is_granted(&RequiredRights::viewing_schemas(subject))
 }

@@ -3,7 +3,7 @@
 pub(crate) use deserr::Deserr;
 pub(crate) use serde::{Deserialize, Serialize};
 pub(crate) use serde_json::{Value, json};
-pub(crate) use sluice_access_rules::{RequiredRights, TopicAcl};
+pub(crate) use sluice_access_rules::RequiredRights;
 pub(crate) use sluice_api_types::fields::*;
 pub(crate) use sluice_api_types::filter::{ApiFilter, FilterParameters};
 pub(crate) use sluice_api_types::{choice, inline_schema};

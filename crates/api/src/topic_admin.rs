@@ -47,7 +47,7 @@ impl<'a> TopicAdmin<'a> {
     pub(crate) fn new(request: &'a RequestContext, topic: &'a TopicName) -> Result<Self, Problem> {
         let caller = request.caller();
         let settings = &request.state().config.access;
-        if !caller.has_rights(&managing_rights(topic)) {
+        if caller.rules_refuse(&managing_rights(topic)) {
             return Err(Problem::internal(
                 "the required rights of a request leave out the topic that it manages",
             ));

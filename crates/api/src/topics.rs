@@ -59,8 +59,7 @@ impl Input for Describe {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         request.check_no_query()?;
-        let is_hidden =
-            topic.is_reserved() || !request.caller().can_describe(&topic, TopicAcl::LeftToKafka);
+        let is_hidden = topic.is_reserved() || request.caller().rules_hide_topic(&topic);
         Ok(Self { topic, is_hidden })
     }
 
@@ -99,7 +98,7 @@ pub(crate) async fn describe_topic(
         (held > 0).then_some(held)
     };
     // The producer may be another principal.
-    let is_operator = request.caller().has_rights(&RequiredRights {
+    let is_operator = request.caller().is_granted(&RequiredRights {
         admin: Some(AdminRight::Read),
         ..RequiredRights::default()
     });

@@ -33,7 +33,7 @@ impl Guarded {
     }
 
     pub fn topic_tail(&self, caller: &Caller, required: &RequiredRights<'_>) -> Option<&TopicTail> {
-        caller.has_rights(required).then_some(&self.topic_tail)
+        (!caller.rules_refuse(required)).then_some(&self.topic_tail)
     }
 
     pub fn topic_streams(
@@ -41,7 +41,7 @@ impl Guarded {
         caller: &Caller,
         required: &RequiredRights<'_>,
     ) -> Option<&TopicStreams> {
-        caller.has_rights(required).then_some(&self.topic_streams)
+        (!caller.rules_refuse(required)).then_some(&self.topic_streams)
     }
 
     /// See [`TopicTail::group_lag`]. It needs no right to read, because it returns nothing of a record.

@@ -74,10 +74,10 @@ async fn delete(
     if checks_topics && let Some(remembered) = &remembered {
         let topics = Vec::from_iter(remembered.partitions.topics().keys());
         // The rules must allow reading. For the Kafka user, `Describe` is enough.
-        let reads_all = topics
+        let is_refused = topics
             .iter()
-            .all(|topic| request.caller().can_read(topic, TopicAcl::LeftToKafka));
-        if !reads_all || !scope.may_describe_all(topics).await? {
+            .any(|topic| request.caller().rules_refuse_reading(topic));
+        if is_refused || !scope.may_describe_all(topics).await? {
             return Err(unreadable_topic());
         }
     }
@@ -141,10 +141,10 @@ fn has_members() -> Problem {
 async fn require_all_topics(request: &RequestContext, id: &GroupId) -> Result<(), Problem> {
     let shown = committed_topics(&request.admin(), id).await?;
     let of_node = topics_shown_to_node(request, id).await?;
-    let reads_all = shown
+    let is_refused = shown
         .iter()
-        .all(|topic| request.caller().can_read(topic, TopicAcl::LeftToKafka));
-    if reads_all && of_node.is_subset(&shown) {
+        .any(|topic| request.caller().rules_refuse_reading(topic));
+    if !is_refused && of_node.is_subset(&shown) {
         return Ok(());
     }
     Err(unreadable_topic())

@@ -58,7 +58,7 @@ async fn native_groups(
         };
         let is_own =
             recent.contains_key(id) || state.queues.uses_group(id) || request.is_reserved_group(id);
-        !is_own && id.as_str().contains(search) && request.caller().has_rights(&required)
+        !is_own && id.as_str().contains(search) && !request.caller().rules_refuse(&required)
     });
     NativeGroups {
         total: groups.len(),

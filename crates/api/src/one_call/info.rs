@@ -128,9 +128,9 @@ async fn topics(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
     let kafka = &request.state().kafka;
     let identity = caller.kafka_identity();
     let topics = kafka.list_topics(&identity, deadline).await?;
-    let visible = topics.iter().filter(|(name, _)| {
-        !name.is_internal() && caller.can_describe(name, TopicAcl::LeftToKafka)
-    });
+    let visible = topics
+        .iter()
+        .filter(|(name, _)| !name.is_internal() && !caller.rules_hide_topic(name));
     let listed = visible.map(|(name, partitions)| ListedTopic {
         group_id: default_group(name).ok().map(ApiGroupId),
         partitions: *partitions,

@@ -65,7 +65,7 @@ pub(crate) async fn check_chosen_schemas(
             }
             // An id can belong to any subject.
             Some(SchemaRef::Id(id))
-                if !caller.has_rights(&RequiredRights::viewing_schemas("*")) =>
+                if !caller.is_granted(&RequiredRights::viewing_schemas("*")) =>
             {
                 let registry = registry.of(caller.sharing_principal());
                 let own = format!("{topic}-{part}");

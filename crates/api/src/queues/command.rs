@@ -50,10 +50,10 @@ pub(super) struct WorkersOrManagers;
 
 impl Senders for WorkersOrManagers {
     fn access(name: &QueueName, caller: &Caller) -> QueueAccess {
-        if caller.has_rights(&QueueAccess::Manage.rights(name, [])) {
-            QueueAccess::Manage
-        } else {
+        if caller.rules_refuse(&QueueAccess::Manage.rights(name, [])) {
             QueueAccess::Work
+        } else {
+            QueueAccess::Manage
         }
     }
 }

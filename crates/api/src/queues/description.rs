@@ -42,7 +42,7 @@ pub(crate) fn may_read(request: &RequestContext, topics: &BTreeSet<TopicName>) -
     };
     request.entrance().serves_records(caller)
         && caller.kafka_user().is_none()
-        && caller.has_rights(&read)
+        && caller.is_granted(&read)
 }
 
 /// A request that describes a queue.

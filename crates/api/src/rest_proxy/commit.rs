@@ -238,11 +238,7 @@ fn admin_of<'a>(here: &Here<'a, ToInstance>) -> Admin<'a> {
 }
 
 fn is_visible(here: &Here<'_, ToInstance>, at: &TopicPartition) -> bool {
-    !at.topic.is_reserved()
-        && here
-            .call
-            .caller()
-            .can_read_some(&at.topic, TopicAcl::LeftToKafka)
+    !at.topic.is_reserved() && !here.call.caller().rules_hide_records(&at.topic)
 }
 
 pub(super) async fn committed(request: &mut RequestContext) -> Result<Reply, Problem> {

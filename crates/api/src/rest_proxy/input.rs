@@ -171,9 +171,8 @@ impl Input for Path {
         request.read_json().await?;
         let has_topic = !request.path_param("topic").is_empty();
         let topic = has_topic.then(|| request.path_topic()).transpose()?;
-        let is_hidden = |topic: &TopicName| {
-            topic.is_reserved() || !request.caller().can_describe(topic, TopicAcl::LeftToKafka)
-        };
+        let is_hidden =
+            |topic: &TopicName| topic.is_reserved() || request.caller().rules_hide_topic(topic);
         Ok(Self {
             is_hidden: topic.as_ref().is_some_and(is_hidden),
             topic,
@@ -194,7 +193,7 @@ impl Input for Path {
 
 /// Returns whether the caller gets this topic in lists.
 pub(super) fn is_listed(request: &RequestContext, topic: &TopicName) -> bool {
-    !topic.is_internal() && request.caller().can_describe(topic, TopicAcl::LeftToKafka)
+    !topic.is_internal() && !request.caller().rules_hide_topic(topic)
 }
 
 /// Reads a body. None is the same as `{}`.

@@ -515,7 +515,7 @@ impl OwnerCall for Assign {
             filter: Some(&current.options.filter),
             ..self.required_rights(here.to)
         };
-        if !here.call.caller().has_rights(&applied) {
+        if here.call.caller().rules_refuse(&applied) {
             // The session is opened again with the filter for these topics, and is found again.
             let mut spec = Arc::unwrap_or_clone(handle.spec());
             spec.options.filter = self.filter.clone();

@@ -654,7 +654,7 @@ impl Batch<'_> {
             let caller = request.caller();
             // The error must not reveal the name of the schema with this id.
             let is_secret =
-                has_record_name && !caller.has_rights(&RequiredRights::viewing_schemas(&subject));
+                has_record_name && !caller.is_granted(&RequiredRights::viewing_schemas(&subject));
             caller.check(&RequiredRights::viewing_schemas(if is_secret {
                 "*"
             } else {

@@ -109,7 +109,7 @@ pub(super) async fn groups(request: &RequestContext, path: Path) -> Result<Reply
             group: Some(id),
             ..RequiredRights::default()
         };
-        request.caller().has_rights(&required) && !request.is_reserved_group(id)
+        !request.caller().rules_refuse(&required) && !request.is_reserved_group(id)
     });
     let groups = request.admin().describe_groups(ids).await?;
     let items =

@@ -221,7 +221,7 @@ impl Applicant<'_> {
             return;
         };
         // Otherwise, anybody could raise the alert for the queue of another team.
-        if !self.caller.has_rights(self.required) {
+        if self.caller.rules_refuse(self.required) {
             return;
         }
         let named = self.required.group.cloned();

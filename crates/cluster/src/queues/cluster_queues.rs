@@ -392,7 +392,9 @@ impl WorkerRights for QueueWorker {
     fn can_finish(&self, spec: &QueueSpec) -> bool {
         let rules = self.rules.borrow().clone();
         let caller = Caller::of_sender(rules.as_deref(), Some(self.sender.clone()));
-        caller.is_some_and(|it| it.has_rights(&QueueAccess::Work.rights(&self.queue, &spec.topics)))
+        caller.is_some_and(|it| {
+            !it.rules_refuse(&QueueAccess::Work.rights(&self.queue, &spec.topics))
+        })
     }
 }
 

@@ -123,7 +123,7 @@ impl ClusterQueues {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<bool, Error> {
-        if !caller.has_rights(&QueueAccess::View.rights(name, [])) {
+        if caller.rules_refuse(&QueueAccess::View.rights(name, [])) {
             return Ok(false);
         }
         let Some(user) = caller.kafka_user() else {
@@ -162,8 +162,9 @@ impl ClusterQueues {
         let Some(KnownQueue { spec, .. }) = self.lookup(name) else {
             return Ok(false);
         };
-        let allows = |access: QueueAccess| caller.has_rights(&access.rights(name, &spec.topics));
-        if !allows(QueueAccess::Work) && !allows(QueueAccess::Manage) {
+        let is_refused =
+            |access: QueueAccess| caller.rules_refuse(&access.rights(name, &spec.topics));
+        if is_refused(QueueAccess::Work) && is_refused(QueueAccess::Manage) {
             return Ok(false);
         }
         let admin = self.admin_for(caller, deadline);

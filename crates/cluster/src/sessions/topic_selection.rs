@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use regex::bytes::{Regex, RegexBuilder};
-use sluice_access_rules::{Caller, CredentialKind, TopicAcl};
+use sluice_access_rules::{Caller, CredentialKind};
 use sluice_actors::{LeftOutTopics, SessionError};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::{Error, Kafka};
@@ -124,7 +124,7 @@ impl<'a> TopicLookup<'a> {
             }
             TopicSelector::Pattern(pattern) => self.matched(pattern, deadline).await?,
         };
-        selected.retain(|topic| caller.can_read_some(topic, TopicAcl::LeftToKafka));
+        selected.retain(|topic| !caller.rules_hide_records(topic));
         // A client that names a topic is told that it may not read it.
         if let TopicSelector::Pattern(_) = selector {
             left_out.unreadable = self.unreadable(&selected, deadline).await?;

@@ -108,7 +108,7 @@ pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
         read: session.reading.topics.iter().collect(),
         ..RequiredRights::default()
     };
-    team.has_rights(&required)
+    !team.rules_refuse(&required)
 }
 
 /// Returns whether Kafka's ACLs also decide if a team sees a session: it runs as another Kafka user.
@@ -121,7 +121,7 @@ fn needs_acls(team: &Caller, session: &RecentSession) -> bool {
 fn team_sees_native(team: &Caller, assignment: &Partitions) -> bool {
     assignment
         .iter()
-        .any(|at| team.can_read(&at.topic, TopicAcl::LeftToKafka))
+        .any(|at| !team.rules_refuse_reading(&at.topic))
 }
 
 impl Scope {
@@ -245,7 +245,7 @@ impl Scope {
     /// Returns whether the caller may ask about a group. What it then sees depends on the sessions.
     fn may_use_group(&self, group: &GroupId) -> bool {
         self.team.as_ref().is_none_or(|team| {
-            team.has_rights(&group_right(group)) && !self.state.guarded.is_reserved_group(group)
+            !team.rules_refuse(&group_right(group)) && !self.state.guarded.is_reserved_group(group)
         })
     }
 
@@ -585,7 +585,7 @@ impl Scope {
             return true;
         };
         match (&event.queue, &event.group_id) {
-            (Some(queue), _) => team.has_rights(&QueueAccess::View.rights(queue, [])),
+            (Some(queue), _) => !team.rules_refuse(&QueueAccess::View.rights(queue, [])),
             (None, Some(group)) => {
                 self.is_principal(event.principal.as_ref()) || self.may_use_group(group)
             }

@@ -11,23 +11,24 @@ use sluice_runtime::Deadline;
 use super::{ACL_TIMEOUT, Scope};
 use crate::prelude::*;
 
+/// What Kafka's ACLs let a user do with a topic. Only Kafka's response in this file creates one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TopicAcl {
+    Hidden,
+    Describe,
+    Read,
+}
+
 /// What Kafka has said about topics during one request.
 #[derive(Default)]
 pub(super) struct TopicAcls(RefCell<BTreeMap<TopicName, TopicAcl>>);
-
-impl TopicAcls {
-    fn of(&self, topic: &TopicName) -> TopicAcl {
-        let known = self.0.borrow().get(topic).copied();
-        known.unwrap_or(TopicAcl::Hidden)
-    }
-}
 
 impl Scope {
     /// Returns whether a topic may go into a request that Kafka gets from the caller's user, or may be
     /// shown from the response to one.
     pub(crate) fn may_ask_kafka_about(&self, topic: &TopicName) -> bool {
         let team = self.team.as_ref();
-        team.is_none_or(|team| team.can_read_some(topic, TopicAcl::LeftToKafka))
+        team.is_none_or(|team| !team.rules_hide_records(topic))
     }
 
     /// # Errors
@@ -58,12 +59,10 @@ impl Scope {
     }
 
     pub(super) async fn may_read_all(&self, topics: Vec<&TopicName>) -> Result<bool, Problem> {
-        let Some(team) = &self.team else {
-            return Ok(true);
-        };
         self.ask_about(&topics).await?;
-        let may_read = |topic: &&TopicName| team.can_read(topic, self.topic_acls.of(topic));
-        Ok(topics.iter().all(may_read))
+        Ok(topics
+            .iter()
+            .all(|topic| self.allows(topic, TopicAcl::Read)))
     }
 
     /// Kafka shows the assignments of a classic group to all who may describe the group.
@@ -79,8 +78,22 @@ impl Scope {
     }
 
     pub(super) fn may_describe(&self, topic: &TopicName) -> bool {
-        let team = self.team.as_ref();
-        team.is_none_or(|team| team.can_describe(topic, self.topic_acls.of(topic)))
+        self.allows(topic, TopicAcl::Describe)
+    }
+
+    /// The one check that knows both the rules and the ACLs.
+    fn allows(&self, topic: &TopicName, needed: TopicAcl) -> bool {
+        let Some(team) = &self.team else {
+            return true;
+        };
+        let rules_refuse = if needed == TopicAcl::Read {
+            team.rules_refuse_reading(topic)
+        } else {
+            team.rules_hide_topic(topic)
+        };
+        let known = self.topic_acls.0.borrow().get(topic).copied();
+        let kafka_allows = team.kafka_user().is_none() || known.is_some_and(|it| it >= needed);
+        !rules_refuse && kafka_allows
     }
 
     /// While Kafka is unreachable, the topics stay hidden. The team must still get the rest.

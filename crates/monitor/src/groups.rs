@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::alerts::{of_diagnosis, warning};
 use crate::backlogs::{LARGE, SHRINK_TIME};
 use crate::diagnosis::{PATIENCE, rounded};
+use crate::lag_denials::find_unlisted;
 use crate::log_ends::LogEnds;
 use crate::measured::Measurement;
 use crate::periods::adjust_alert;
@@ -449,15 +450,46 @@ impl Monitor {
         Ok(())
     }
 
+    /// Returns those groups of logins that the node would measure as its own user, and that Kafka does
+    /// not list for that user.
+    async fn unlisted_groups(
+        &self,
+        groups: &BTreeMap<GroupId, GroupReading>,
+    ) -> BTreeMap<GroupId, Error> {
+        let is_for_node = |id: &GroupId| groups.get(id).is_some_and(|it| it.kafka_user.is_none());
+        let mut of_logins = BTreeMap::<_, BTreeSet<_>>::new();
+        for session in self.recent_sessions(is_for_node) {
+            let is_login = session.reading.kafka_user.is_some_and(|it| it.is_login());
+            if is_login && !session.reading.topics.is_empty() {
+                let topics = of_logins.entry(session.group).or_default();
+                topics.extend(session.reading.topics);
+            }
+        }
+        of_logins.retain(|id, _| self.lag_denials.lock().get(id).is_none());
+        let admin = self.admin(KafkaIdentity::NODE);
+        // After an error, the groups are measured like all others.
+        find_unlisted(&admin, of_logins).await.unwrap_or_default()
+    }
+
     /// Measures each of these groups as the Kafka user of its reading.
     pub(crate) async fn measure_lags(&self, groups: &BTreeMap<GroupId, GroupReading>) -> GroupLags {
         let read_now = self.topics_of_sessions();
         let deadline = Instant::now() + ROUND_TIMEOUT;
         let has_sessions = |group: &GroupId| read_now.contains_key(group);
         self.lag_denials.lock().expire(Instant::now(), has_sessions);
+        let mut unlisted = self.unlisted_groups(groups).await;
         let mut still_denied = Vec::new();
         let mut by_user = HashMap::<_, Vec<_>>::new();
         for group in groups {
+            if let Some(error) = unlisted.remove(group.0) {
+                if !has_sessions(group.0) {
+                    self.lag_denials
+                        .lock()
+                        .remember(group.0, &error, Instant::now());
+                }
+                still_denied.push((group.0, error));
+                continue;
+            }
             if let Some(error) = self.lag_denials.lock().get(group.0) {
                 still_denied.push((group.0, error));
                 continue;

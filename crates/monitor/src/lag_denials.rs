@@ -1,11 +1,13 @@
 //! Remembers the groups without sessions whose lag Kafka has refused for lack of an ACL. Kafka logs
-//! every denial, so asking for them in each round would fill its log.
+//! every denial, so asking for them in each round would fill its log. The node's own user seldom has ACLs
+//! for the groups of logins, so Kafka's lists decide about those, for which it logs nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use sluice_kafka::{Denial, Error};
-use sluice_types::GroupId;
+use sluice_kafka::admin::Admin;
+use sluice_kafka::{AclOperation, Denial, Error, NeededAcl};
+use sluice_types::{GroupId, TopicName};
 use tokio::time::Instant;
 
 /// After this time Kafka is asked again, because an operator may have granted the ACL.
@@ -19,8 +21,12 @@ impl LagDenials {
     /// Notes why a group without sessions was not measured. Only a missing ACL is remembered.
     pub(crate) fn note(&mut self, group: &GroupId, error: &Error, now: Instant) {
         if matches!(error, Error::AccessDenied(Denial::MissingAcl { .. })) {
-            self.0.insert(group.clone(), (error.clone(), now));
+            self.remember(group, error, now);
         }
+    }
+
+    pub(crate) fn remember(&mut self, group: &GroupId, error: &Error, now: Instant) {
+        self.0.insert(group.clone(), (error.clone(), now));
     }
 
     /// Forgets the groups for which Kafka is to be asked again.
@@ -34,10 +40,40 @@ impl LagDenials {
     }
 }
 
+/// Returns a refusal for each of these groups of which Kafka lists neither the name nor a topic.
+pub(crate) async fn find_unlisted(
+    admin: &Admin<'_>,
+    mut groups: BTreeMap<GroupId, BTreeSet<TopicName>>,
+) -> Result<BTreeMap<GroupId, Error>, Error> {
+    if !groups.is_empty() {
+        for listed in admin.list_groups().await? {
+            groups.remove(&listed);
+        }
+    }
+    let mut refusals = BTreeMap::new();
+    if groups.is_empty() {
+        return Ok(refusals);
+    }
+    let listed = admin
+        .kafka
+        .list_topics(&admin.identity, admin.deadline)
+        .await?;
+    for (group, topics) in groups {
+        if topics.iter().any(|topic| listed.contains_key(topic)) {
+            continue;
+        }
+        let acl = NeededAcl::topics(AclOperation::Describe, &topics);
+        let denial = match admin.missing_acl(acl).await {
+            Error::AccessDenied(denial) => format!("{denial}, or that was deleted"),
+            error => return Err(error),
+        };
+        refusals.insert(group, Error::AccessDenied(Denial::Other(denial)));
+    }
+    Ok(refusals)
+}
+
 #[cfg(test)]
 mod tests {
-    use sluice_kafka::{AclOperation, NeededAcl};
-
     use super::*;
 
     #[test]

@@ -72,4 +72,7 @@ async fn a_lag_is_measured_as_the_user_of_a_session_and_is_otherwise_not_known()
         "{alert}"
     );
     assert_eq!(find("groups", team).await["lag_records"], Value::Null);
+    let log = std::fs::read_to_string(kafka.brokers()[0].log_file()).unwrap();
+    let denied = format!("User:{user} is Denied");
+    assert_eq!(log.lines().find(|line| line.contains(&denied)), None);
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sluice_tests::certificates::{PortFiles, TestCa};
+use sluice_tests::certificates::{PortFiles, TestCa, TestCertificate};
 use sluice_tests::{AccessFile, TestEndpoint, TestNode, eventually};
 
 use super::{Setup, accepting, assert_headers};
@@ -50,6 +50,19 @@ async fn a_secret_has_headers_a_query_a_token_file_and_certificates() {
     setup.write_file("token", "second-token\n");
     setup.wait_for_requests(226, 1).await;
     wait_for_description(&setup.queue, "depth", 0).await;
+}
+
+#[tokio::test]
+async fn the_ca_file_of_a_secret_can_have_a_self_signed_certificate() {
+    let own = TestCertificate::self_signed("endpoint", &["localhost", "127.0.0.1"], 2096);
+    let endpoint = accepting();
+    endpoint.set_certificate(&own);
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write_file("ca.crt", &own.certificate);
+    setup.write_credentials("ca_file = 'ca.crt'");
+    setup.write("job", 1).await;
+    setup.configure(1, json!({"secret": "billing"})).await;
+    assert_eq!(setup.wait_for_requests(200, 1).await[0].body, b"job");
 }
 
 #[tokio::test]

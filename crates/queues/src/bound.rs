@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 use crate::log::{decode, encode};
-use crate::state::{Id, OffsetSet, SourceId};
+use crate::state::{Endings, Id, OffsetSet, SourceId};
 
 /// The most bytes of exact offsets that [`PreviewBound::shorten`] keeps: at least 100,000 messages.
 const MAX_EXACT_BYTES: u64 = 256 << 10;
@@ -50,6 +50,18 @@ impl PreviewBound {
             Some(offsets) => offsets.missing_in(range),
             None => OffsetSet::default().missing_in(range),
         }
+    }
+
+    /// Returns how many of its messages are known to be cancelled.
+    pub(crate) fn count_cancelled(&self, endings: &Endings) -> u64 {
+        // It no longer knows which of its offsets the preview has counted.
+        if self.is_widened {
+            return 0;
+        }
+        let sources = self.sources.iter();
+        sources
+            .map(|(source, offsets)| endings.count_cancelled(*source, offsets))
+            .sum()
     }
 
     /// Keeps it small enough for a request. If it has millions of scattered offsets, it gains those between

@@ -71,6 +71,10 @@ impl Queue {
             result: CancelledMessages::default(),
         };
         self.0.check_selector_of_action(selector)?;
+        if let Some(bound) = cancel.bound.filter(|_| after.is_none()) {
+            let engine = &self.0.lock().engine;
+            cancel.result.already_cancelled = bound.count_cancelled(&engine.view().state.endings);
+        }
         let outcome = cancel.run(parts).await;
         cancel.end_pending();
         let is_over = match outcome {
@@ -86,6 +90,7 @@ impl Queue {
             is_complete: is_over && !cursor.is_partial,
             next: (!is_over).then_some(cursor),
             bound: is_preview.then_some(cancel.counted),
+            undecodable_keys: cancel.search.undecodable_keys,
             ..cancel.result
         })
     }

@@ -13,7 +13,7 @@ use sluice_types::{Offset, QueueSpec, TopicPartition};
 use crate::dead_letters::{decode_copy, to_copy};
 use crate::message::deliver_at;
 use crate::selector::tenant_name;
-use crate::state::{Id, label};
+use crate::state::{Id, Lease, label};
 use crate::{Error, MessageState, PreviewBound, ReasonCount, SearchCursor, Searched, Selector};
 
 /// The longest binary key that a list shows.
@@ -77,6 +77,13 @@ impl ShownRecord {
     }
 }
 
+/// Returns a text that changes with each delivery of a message. The `delivery_count` does not: it leaves
+/// out those that were taken back, and begins again after a redrive.
+pub(crate) fn delivery_tag(id: Id, latest: Option<&Lease>) -> String {
+    let number = latest.map_or(0, |lease| u32::from(lease.token.lease) + 1);
+    format!("{}.{}.{number}", id.source.0, id.offset)
+}
+
 /// A message and its state. Times are milliseconds since 1970.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InspectedMessage {
@@ -91,9 +98,13 @@ pub struct InspectedMessage {
     /// When its delay or backoff ends.
     pub due_at: Option<i64>,
     pub in_flight_ms: Option<u64>,
+    /// For an unfinished message, a text that changes with each delivery.
+    pub delivery: Option<String>,
     pub replay: Option<String>,
     /// Set if it is dead, or was redriven or discarded.
     pub dead_letter: Option<Position>,
+    /// When that dead letter was written, if the search has read it.
+    pub dead_at: Option<i64>,
     /// Set in a look-up by position, if Kafka has it.
     pub record: Option<ShownRecord>,
 }
@@ -112,8 +123,10 @@ impl InspectedMessage {
             reason: None,
             due_at: None,
             in_flight_ms: None,
+            delivery: None,
             replay: None,
             dead_letter: None,
+            dead_at: None,
             record: None,
         }
     }
@@ -152,7 +165,7 @@ pub struct ResultPage<T> {
     /// `None` at the end of the search.
     pub next: Option<SearchCursor>,
     pub searched: Searched,
-    /// Only counted in a search for dead letters.
+    /// A look-up of messages counts only the undecodable keys.
     #[serde(default)]
     pub omissions: Omissions,
 }
@@ -198,6 +211,12 @@ pub struct CancelledMessages {
     pub count: u64,
     /// How many were not cancelled, because workers have them.
     pub in_flight: u64,
+    /// How many messages of the bound are known to have been cancelled before the first request.
+    #[serde(default)]
+    pub already_cancelled: u64,
+    /// How many messages were left out, because their keys cannot be decoded.
+    #[serde(default)]
+    pub undecodable_keys: u64,
     /// False if others may be left: there is a next request, or some records could not be read.
     pub is_complete: bool,
     pub next: Option<SearchCursor>,
@@ -233,6 +252,7 @@ impl From<DeadLetter> for InspectedMessage {
             delivery_count: Some(dead_letter.delivery_count),
             reason: Some(dead_letter.reason),
             dead_letter: Some(dead_letter.position),
+            dead_at: Some(dead_letter.dead_at),
             ..Self::new(dead_letter.origin, MessageState::Dead)
         }
     }

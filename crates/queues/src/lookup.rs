@@ -6,7 +6,7 @@ use sluice_kafka::Record;
 use sluice_types::IsolationLevel;
 use tokio::time::Instant;
 
-use crate::engine::{SourceRange, Unfinished};
+use crate::engine::{Match, SourceRange, Unfinished};
 use crate::search::{BackwardScan, SearchPart, default_partition};
 use crate::state::{Ending, Id};
 use crate::unfinished::{Purpose, Search};
@@ -68,7 +68,12 @@ impl Queue {
         };
         self.0.check_selector(selector)?;
         let is_over = lookup.find_in_parts(parts).await?;
-        let Search { cursor, budget, .. } = lookup.search;
+        let Search {
+            cursor,
+            budget,
+            undecodable_keys,
+            ..
+        } = lookup.search;
         // Only a search of the topics shows the jobs whose dead letters are lost.
         let lacks_lost = parts.last() == Some(&SearchPart::DeadLetters)
             && self
@@ -80,7 +85,10 @@ impl Queue {
             is_complete: is_over && !cursor.is_partial && !lacks_lost,
             next: (!is_over).then_some(cursor),
             searched: budget.searched,
-            omissions: Omissions::default(),
+            omissions: Omissions {
+                undecodable_keys,
+                ..Omissions::default()
+            },
         })
     }
 }
@@ -186,7 +194,7 @@ impl Lookup<'_> {
         let Some((dead_letter, matches)) = queue.match_dead_letter(selector, record).await? else {
             return Ok(());
         };
-        if !self.search.cursor.accepts(matches) {
+        if !self.search.accepts_record(matches) {
             return Ok(());
         }
         let job = dead_letter.job;
@@ -259,22 +267,29 @@ impl Lookup<'_> {
         let ranges = self.search.cursor.resume(ranges)?;
         let mut scan = BackwardScan::new(queue, self.search.spec.isolation_level, ranges);
         'batches: while let Some(batch) = scan.next(&mut self.search.budget).await? {
-            let mut selected = BTreeMap::new();
+            let mut candidates = BTreeMap::new();
             for record in &batch.records {
-                if self.search.matches_record(record).await? {
+                let matches = self.search.compare_record(record).await?;
+                if matches != Match::No {
                     let job = queue.lock().engine.jobs().of_record(batch.id_of(record));
-                    selected.insert(job, record);
+                    candidates.insert(job, (record, matches));
                 }
             }
-            selected.retain(|job, _| !self.search.cursor.has_listed(*job));
-            let jobs = BTreeSet::from_iter(selected.keys().copied());
+            candidates.retain(|job, _| !self.search.cursor.has_listed(*job));
+            let jobs: BTreeSet<Id> = candidates
+                .iter()
+                .filter(|(_, (_, matches))| *matches == Match::Yes)
+                .map(|(job, _)| *job)
+                .collect();
             let unfinished = queue.unfinished_of(&jobs).await?;
-            for (job, record) in selected.into_iter().rev() {
+            for (job, (record, matches)) in candidates.into_iter().rev() {
                 if self.room() == 0 {
                     scan.go_back_to(record);
                     break 'batches;
                 }
-                if let Some(message) = self.describe(job, Some(record), &unfinished).await? {
+                if self.search.accepts_record(matches)
+                    && let Some(message) = self.describe(job, Some(record), &unfinished).await?
+                {
                     self.add(message);
                 }
             }

@@ -108,7 +108,8 @@ impl Queue {
         Ok(cancelled)
     }
 
-    /// Applies an operator's action to the message of a job.
+    /// Applies an operator's action to the message of a job. With the `delivery` from a look-up, it leaves a
+    /// message alone that a worker has got since.
     ///
     /// # Errors
     /// Those of [`cancel`](Self::cancel).
@@ -116,6 +117,7 @@ impl Queue {
         &self,
         job: &JobPosition,
         intervention: &Intervention,
+        delivery: Option<&str>,
     ) -> Result<ActionResult, Error> {
         let this = &*self.0;
         let located = self.locate(job).await?;
@@ -131,7 +133,9 @@ impl Queue {
             }
             let wall = this.parts.clock.earliest();
             let changing = self.change_unpaged(id, |engine| {
-                engine.repairs().intervene(id, intervention, record, wall)
+                engine
+                    .repairs()
+                    .intervene(id, intervention, delivery, record, wall)
             });
             result = changing.await??;
         }

@@ -52,6 +52,10 @@ pub(crate) struct Search<'a> {
     pub budget: SearchBudget,
     /// A step moves it only if it succeeds.
     pub cursor: SearchCursor,
+    /// How many records it has left out, because their keys cannot be decoded.
+    pub undecodable_keys: u64,
+    /// Whether its last part reads all records, including those that the others have read.
+    ends_in_topics: bool,
     purpose: Purpose,
     window: Window,
 }
@@ -88,6 +92,8 @@ impl<'a> Search<'a> {
             spec,
             budget: SearchBudget::new(deadline),
             cursor,
+            undecodable_keys: 0,
+            ends_in_topics: parts.last() == Some(&SearchPart::Topics),
             purpose,
             window: Window::new(FETCH_BYTES),
         })
@@ -128,7 +134,8 @@ impl<'a> Search<'a> {
                     next = id;
                     break 'batches;
                 }
-                if self.matches_record(record).await?
+                let matches = self.compare_record(record).await?;
+                if self.accepts_record(matches)
                     && let Some(mut found) = queue.describe_unread(id, record).await?
                     && self.selector.matches_state(found.message.state)
                 {
@@ -145,12 +152,23 @@ impl<'a> Search<'a> {
         Ok(step)
     }
 
-    pub(crate) async fn matches_record(&mut self, record: &Record) -> Result<bool, Error> {
+    pub(crate) async fn compare_record(&self, record: &Record) -> Result<Match, Error> {
         if !self.selector.matches_time(record.timestamp) {
-            return Ok(false);
+            return Ok(Match::No);
         }
-        let matches = self.queue.matches_content(self.selector, record).await?;
-        Ok(self.cursor.accepts(matches))
+        self.queue.matches_content(self.selector, record).await
+    }
+
+    /// Returns whether a record that was read is selected. If its key cannot be decoded, counts it in
+    /// only one of the parts that meet it.
+    pub(crate) fn accepts_record(&mut self, matches: Match) -> bool {
+        let is_counting = match self.cursor.part {
+            SearchPart::Topics => true,
+            SearchPart::Unpaged => false,
+            _ => !self.ends_in_topics,
+        };
+        self.undecodable_keys += u64::from(is_counting && matches == Match::Unknown);
+        self.cursor.accepts(matches)
     }
 
     fn show_record(&self, found: &mut Unfinished, record: &Record) {
@@ -237,6 +255,7 @@ impl<'a> Search<'a> {
         }
         let count = left.len();
         let mut examined = Examined::default();
+        let mut loaded = BTreeSet::new();
         while let Some(&id) = left.keys().next() {
             let is_unloaded = unloaded.contains_key(&id);
             let is_late = is_unloaded && left.len() < count && self.budget.is_spent();
@@ -245,22 +264,25 @@ impl<'a> Search<'a> {
                 break;
             }
             if is_unloaded {
-                self.load(&mut unloaded, &mut left).await?;
-            } else if let Some(candidate) = left.remove(&id)
-                && self.cursor.accepts(candidate.matches)
-            {
-                examined.selected.push(candidate);
+                loaded.extend(self.load(&mut unloaded, &mut left).await?);
+            } else if let Some(candidate) = left.remove(&id) {
+                let is_selected = if loaded.contains(&id) {
+                    self.accepts_record(candidate.matches)
+                } else {
+                    self.cursor.accepts(candidate.matches)
+                };
+                examined.selected.extend(is_selected.then_some(candidate));
             }
         }
         Ok(examined)
     }
 
-    /// Applies the records of one fetch to their candidates.
+    /// Applies the records of one fetch to their candidates, and returns which these are.
     async fn load(
         &mut self,
         unloaded: &mut BTreeMap<Id, MessageMeta>,
         candidates: &mut BTreeMap<Id, Unfinished>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Id>, Error> {
         let queue = self.queue;
         let _turn = queue.searching.lock().await;
         let mut records = queue.lock().engine.lookup().take_cached(unloaded);
@@ -278,15 +300,15 @@ impl<'a> Search<'a> {
             Err(_) if are_all_decided => unloaded.clear(),
             Err(error) => return Err(error.into()),
         }
-        for (id, record) in records {
-            if let Some(candidate) = candidates.get_mut(&id) {
-                candidate.matches = self.matches_record(&record).await?.into();
+        for (id, record) in &records {
+            if let Some(candidate) = candidates.get_mut(id) {
+                candidate.matches = self.compare_record(record).await?;
                 if candidate.matches == Match::Yes {
-                    self.show_record(candidate, &record);
+                    self.show_record(candidate, record);
                 }
             }
         }
-        Ok(())
+        Ok(records.into_keys().collect())
     }
 
     /// Fetches for the first few of these loads, and removes the messages that it has covered. Returns the

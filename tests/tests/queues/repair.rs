@@ -103,7 +103,7 @@ async fn the_messages_of_a_key_are_found_in_every_state_and_can_be_acted_on() {
         queue.ack(&messages).await;
     }
     let cancelled = queue.post("cancel", json!({"key": "4711"})).await;
-    let expected = json!({"cancelled": 1, "in_flight": 0, "complete": true, "next": null});
+    let expected = json!({"cancelled": 1, "in_flight": 0, "complete": true, "undecodable_keys": 0, "next": null});
     assert_eq!(cancelled.expect(200).json, expected);
     wait_for_states(&queue, "state=delayed", json!([[6, "delayed"]])).await;
     wait_for_states(&queue, "state=dead", json!([[1, "dead"], [3, "dead"]])).await;

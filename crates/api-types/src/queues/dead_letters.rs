@@ -111,7 +111,8 @@ with_selector! {
     #[schema(example = json!({"reason": "card declined"}))]
     pub struct DeadLetterSelection<ApiPartition, ApiOffset> {
         /// Leaves out those that became dead letters at this time or later, in milliseconds since
-        /// 1970-01-01 UTC, such as after a preview.
+        /// 1970-01-01 UTC, such as after a preview. With a position, send its `dead_at` + 1 to leave out a later
+        /// failure of that message.
         pub dead_before: Option<Millis>,
         /// Must be true if there is no position, key, tenant, reason or kind, by default `{default}`.
         #[schema(default = false)]

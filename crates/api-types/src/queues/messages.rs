@@ -133,12 +133,15 @@ with_selector! {
 
 /// A page of messages.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"messages": [{"topic": "orders", "partition": 0, "offset": 17, "state": "retrying", "key": "4711", "key_base64": null, "tenant": null, "record": null, "timestamp": 1769860800000i64, "delivery_count": 3, "worker": "billing-2", "reason": "card declined", "due_at": 1769860900000i64, "in_flight_ms": null, "replay": null, "dead_letter": null, "actions": ["run", "cancel", "reject"]}], "complete": true, "next": null, "searched": {"records": 6000, "back_to": 1769000000000i64}}))]
+#[schema(example = json!({"messages": [{"topic": "orders", "partition": 0, "offset": 17, "state": "retrying", "key": "4711", "key_base64": null, "tenant": null, "record": null, "timestamp": 1769860800000i64, "delivery_count": 3, "worker": "billing-2", "reason": "card declined", "due_at": 1769860900000i64, "in_flight_ms": null, "delivery": "0.17.3", "replay": null, "dead_letter": null, "dead_at": null, "actions": ["run", "cancel", "reject"]}], "complete": true, "undecodable_keys": 0, "next": null, "searched": {"records": 6000, "back_to": 1769000000000i64}}))]
 pub struct MessagePage {
     pub messages: Vec<FoundMessage>,
-    /// False if messages may be missing: there is a `next`, some records cannot be read now, or Kafka has
-    /// deleted open dead letters.
+    /// False if messages may be missing: there is a `next`, some records cannot be read now, Kafka has
+    /// deleted open dead letters, or the search has met `undecodable_keys`.
     pub complete: bool,
+    /// How many messages this request has left out because their keys cannot be decoded. Only `key_base64`
+    /// selects them. Add it up over all requests.
+    pub undecodable_keys: u64,
     /// Send it as `after` to continue; `null` at the end of the search.
     #[schema(required)]
     pub next: Option<String>,
@@ -178,12 +181,18 @@ pub struct FoundMessage {
     /// For how many milliseconds it has been in flight.
     #[schema(required)]
     pub in_flight_ms: Option<u64>,
+    /// For an unfinished message, a text that changes with each delivery. Send it with `take-back` or `reject`.
+    #[schema(required)]
+    pub delivery: Option<String>,
     /// The id of the replay that delivers it.
     #[schema(required)]
     pub replay: Option<String>,
     /// Its dead letter, if it is dead, or was redriven or discarded.
     #[schema(required)]
     pub dead_letter: Option<RecordPosition>,
+    /// When that dead letter was written, in milliseconds since 1970-01-01 UTC.
+    #[schema(required)]
+    pub dead_at: Option<i64>,
     /// What can be done with it: `run`, `cancel`, `take_back`, `reject`, `redrive` and `discard`.
     pub actions: Vec<String>,
     /// In a look-up by position, the record with its value and headers, in the format `auto`.
@@ -204,6 +213,10 @@ pub struct MessagePosition {
     pub offset: ApiOffset,
     /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
     pub timestamp: Option<RecordTime>,
+    /// The `delivery` from a look-up. If a worker has got the message since, and still has it, the action is not
+    /// applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivery: Option<Text<64>>,
 }
 
 /// The message to reject.
@@ -219,6 +232,10 @@ pub struct RejectAtRequest {
     pub offset: ApiOffset,
     /// Its timestamp, in milliseconds since 1970-01-01 UTC. It is needed if another record has had the position.
     pub timestamp: Option<RecordTime>,
+    /// The `delivery` from a look-up. If a worker has got the message since, and still has it, the action is not
+    /// applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivery: Option<Text<64>>,
     /// The reason for the dead letter: {min} to {max} characters.
     pub reason: Option<Reason>,
 }
@@ -227,7 +244,7 @@ pub struct RejectAtRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"applied": true, "state": "retrying"}))]
 pub struct ActionResult {
-    /// False if the action does not apply to a message in this state.
+    /// False if the action does not apply to a message in this state, or if a worker has got it after `delivery`.
     pub applied: bool,
     /// The state before the request.
     pub state: MessageState,
@@ -256,7 +273,7 @@ with_selector! {
 
 /// What a cancel has done, or would do.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"cancelled": 1, "in_flight": 0, "complete": true, "next": null}))]
+#[schema(example = json!({"cancelled": 1, "in_flight": 0, "complete": true, "undecodable_keys": 0, "next": null}))]
 pub struct CancelResult {
     /// Only for a position, and not in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -264,11 +281,19 @@ pub struct CancelResult {
     pub result: Option<Cancelled>,
     /// How many messages this request has cancelled.
     pub cancelled: u64,
+    /// Only with the `bound` of a dry run: how many of its messages are known to have been cancelled before,
+    /// for example by a request whose response was lost. Add it up over all requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub already_cancelled: Option<u64>,
     /// How many it has left, because workers have them. These are retried if they fail.
     pub in_flight: u64,
     /// False if other selected messages may be left. Then send the request again: with `next` as `after`,
-    /// or later if `next` is `null`, because some records cannot be read now.
+    /// or later if `next` is `null`, because some records cannot be read now, or there are `undecodable_keys`.
     pub complete: bool,
+    /// How many messages this request has left out because their keys cannot be decoded. Only `key_base64`
+    /// selects them. Add it up over all requests.
+    pub undecodable_keys: u64,
     /// `null` at the end of the search.
     #[schema(required)]
     pub next: Option<String>,

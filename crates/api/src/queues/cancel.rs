@@ -99,19 +99,24 @@ async fn cancel(
             CancelResult {
                 result: Some(result),
                 cancelled: (result == Cancelled::Cancelled).into(),
+                already_cancelled: None,
                 in_flight: (result == Cancelled::InFlight).into(),
                 complete: true,
+                undecodable_keys: 0,
                 next: None,
                 bound: None,
             }
         }
         _ => {
+            let is_confirmation = !is_preview && bulk.bound.is_some();
             let cancelled = queue.at_owner(request, CancelSelected(bulk)).await?;
             CancelResult {
                 result: None,
                 cancelled: cancelled.count,
+                already_cancelled: is_confirmation.then_some(cancelled.already_cancelled),
                 in_flight: cancelled.in_flight,
                 complete: cancelled.is_complete,
+                undecodable_keys: cancelled.undecodable_keys,
                 next: cancelled.next.map(|cursor| cursor.to_string()),
                 bound: cancelled.bound.map(String::from),
             }

@@ -59,8 +59,10 @@ fn found_message(message: InspectedMessage, record: Option<Box<RawValue>>) -> Fo
         reason: message.reason,
         due_at: message.due_at,
         in_flight_ms: message.in_flight_ms,
+        delivery: message.delivery,
         replay: message.replay,
         dead_letter: message.dead_letter.map(RecordPosition::from),
+        dead_at: message.dead_at,
         actions: actions.iter().copied().map(str::to_owned).collect(),
         record,
     }
@@ -169,6 +171,7 @@ async fn list(request: &RequestContext, input: Lookup) -> Result<Reply, Problem>
     Reply::json(&MessagePage {
         messages,
         complete: page.is_complete,
+        undecodable_keys: page.omissions.undecodable_keys,
         next: page.next.map(|cursor| cursor.to_string()),
         searched: page.searched,
     })
@@ -192,6 +195,7 @@ async fn intervene(
     let command = Intervene {
         position,
         intervention,
+        delivery: body.delivery.map(|text| text.0),
     };
     let result = queue.at_owner(request, command).await?;
     if result.applied {
@@ -277,6 +281,7 @@ async fn reject(
         partition: body.partition,
         offset: body.offset,
         timestamp: body.timestamp,
+        delivery: body.delivery,
     };
     let message = ManagerRequest { queue, body };
     intervene(request, message, Intervention::Reject(reason)).await
@@ -313,6 +318,8 @@ impl OwnerCall for FindMessages {
 pub(super) struct Intervene {
     position: JobPosition,
     intervention: Intervention,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    delivery: Option<String>,
 }
 
 impl OwnerCall for Intervene {
@@ -326,7 +333,10 @@ impl OwnerCall for Intervene {
         let it = self.clone();
         let queue = here.target.queue.clone();
         run_authorized(&here, async move {
-            queue.intervene(&it.position, &it.intervention).await
+            let delivery = it.delivery.as_deref();
+            queue
+                .intervene(&it.position, &it.intervention, delivery)
+                .await
         })
         .await
     }

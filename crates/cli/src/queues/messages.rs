@@ -11,7 +11,7 @@ use sluice_types::QueueName;
 
 use super::Queue;
 use super::selector::{
-    ActionArgs, INCOMPLETE, Page, Partial, Selector, Step, next_page_hint, selecting,
+    ActionArgs, Page, Partial, Selector, Step, incomplete, next_page_hint, selecting,
 };
 use crate::admin_port::Failure;
 use crate::exit_status::EXIT_REFUSED;
@@ -67,6 +67,7 @@ impl MessageArgs {
             partition: self.position.partition,
             offset: self.position.offset,
             timestamp: self.timestamp.map(RecordTime),
+            delivery: None,
         }
     }
 }
@@ -100,6 +101,7 @@ impl Partial for MessagePage {
 
     fn add(&mut self, earlier: Self) {
         self.messages.splice(..0, earlier.messages);
+        self.undecodable_keys += earlier.undecodable_keys;
         self.searched.include(&earlier.searched);
     }
 }
@@ -119,7 +121,10 @@ impl Partial for CancelResult {
 
     fn add(&mut self, earlier: Self) {
         self.cancelled += earlier.cancelled;
+        // Only the first request counts these.
+        self.already_cancelled = earlier.already_cancelled;
         self.in_flight += earlier.in_flight;
+        self.undecodable_keys += earlier.undecodable_keys;
     }
 }
 
@@ -164,7 +169,7 @@ pub(super) async fn search(queue: &Queue<'_>, args: &SearchArgs) -> Result<(), F
     }
     queue.client.print(&page, &(text + &next_page_hint(&page)));
     if !page.complete && page.next.is_none() {
-        return Err(Failure::new(EXIT_REFUSED, INCOMPLETE));
+        return Err(incomplete(page.undecodable_keys));
     }
     Ok(())
 }
@@ -213,6 +218,7 @@ pub(super) async fn reject(queue: &Queue<'_>, args: &RejectArgs) -> Result<(), F
         partition: message.partition,
         offset: message.offset,
         timestamp: message.timestamp,
+        delivery: message.delivery,
         reason: args.reason.clone().map(Text),
     };
     act(queue, "reject", body, "The message is a dead letter.\n").await
@@ -266,7 +272,7 @@ pub(super) async fn cancel(queue: &Queue<'_>, args: &CancelArgs) -> Result<(), F
         return Err(wrong_state(state));
     }
     if !result.complete {
-        return Err(Failure::new(EXIT_REFUSED, INCOMPLETE));
+        return Err(incomplete(result.undecodable_keys));
     }
     if result.in_flight > 0 {
         let message = format!(

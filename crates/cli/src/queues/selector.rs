@@ -11,10 +11,22 @@ use sluice_types::{Offset, QueueName};
 
 use super::Queue;
 use crate::admin_port::Failure;
+use crate::exit_status::EXIT_REFUSED;
 use crate::terminal::{confirm, show_progress};
 use crate::time::{parse_log_time, parse_offset};
 
 pub(super) const INCOMPLETE: &str = "There may be more, because some records or keys cannot be read. Try again later, or give a binary key as --key-base64.";
+
+/// Returns the failure of a look-up or a cancel that may have missed messages.
+pub(super) fn incomplete(undecodable_keys: u64) -> Failure {
+    if undecodable_keys == 0 {
+        return Failure::new(EXIT_REFUSED, INCOMPLETE);
+    }
+    let message = format!(
+        "Messages whose keys cannot be decoded: {undecodable_keys}. Select them with --key-base64."
+    );
+    Failure::new(EXIT_REFUSED, message)
+}
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Selector {

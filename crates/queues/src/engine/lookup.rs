@@ -10,6 +10,7 @@ use sluice_types::Timestamp;
 use super::records::{Load, LoadedRecord, RecordAddress, RecordLocation};
 use super::sources::SourceRange;
 use super::view::QueueView;
+use crate::inspection::delivery_tag;
 use crate::search::SearchPart;
 use crate::state::{BacklogId, Entry, Id, KeyHash, MessageMeta, Page, PageKind, Stage, Stored};
 use crate::time::{QueueTime, millis};
@@ -393,6 +394,7 @@ impl<'a> Lookup<'a> {
                 .replay_of(id.source)
                 .map(ToString::to_string),
             delivery_count: Some(0),
+            delivery: Some(delivery_tag(id, None)),
             ..InspectedMessage::new(self.queue.jobs().position(job)?, state)
         };
         Some(Unfinished {
@@ -430,6 +432,7 @@ impl<'a> Lookup<'a> {
             bytes: None,
         });
         message.delivery_count = Some(entry.delivery_count());
+        message.delivery = Some(delivery_tag(entry.message.id, lease));
         message.worker = lease
             .and_then(|lease| lease.worker.as_deref())
             .map(str::to_owned);

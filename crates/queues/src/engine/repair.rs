@@ -11,6 +11,7 @@ use super::delivering::Deliveries;
 use super::handover::paged_entries;
 use super::replay::Replays;
 use super::store::Store;
+use crate::inspection::delivery_tag;
 use crate::message::deliver_at;
 use crate::state::{
     Bookkeeping, DeadLetterCause, Ending, Entry, Id, MessageMeta, OffsetSet, ReadyCause, SourceId,
@@ -37,6 +38,7 @@ impl<'a> Repairs<'a> {
         &mut self,
         id: Id,
         intervention: &Intervention,
+        delivery: Option<&str>,
         unread: Option<Record>,
         wall: Timestamp,
     ) -> Result<Option<ActionResult>, Error> {
@@ -63,8 +65,12 @@ impl<'a> Repairs<'a> {
         // Earlier messages of its key may not have been scanned either.
         let may_overtake = self.store.view().has_key_order()
             && unread.as_ref().is_some_and(|record| record.key.is_some());
+        let entry = self.store.view().entry(id);
+        let lease = entry.and_then(|entry| entry.lease.as_ref());
+        let is_delivered_again = delivery.is_some_and(|seen| seen != delivery_tag(id, lease));
         let is_applied = match (intervention, state) {
             (_, MessageState::Dead) => false,
+            (_, MessageState::InFlight) if is_delivered_again => false,
             (Intervention::RunNow, _) if may_overtake => false,
             (Intervention::RunNow, MessageState::Delayed | MessageState::Retrying)
             | (Intervention::TakeBack, MessageState::InFlight)

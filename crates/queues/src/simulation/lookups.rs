@@ -59,7 +59,7 @@ fn reminders_in_pages_are_listed_run_and_cancelled_by_key() {
 
         let queue = world.queue().await;
         let run = queue
-            .intervene(&position(307).into(), &Intervention::RunNow)
+            .intervene(&position(307).into(), &Intervention::RunNow, None)
             .await;
         assert!(run.unwrap().applied);
         world.produce(Job {
@@ -131,7 +131,7 @@ fn a_message_that_the_queue_has_no_memory_to_read_is_found_and_rejected() {
         let reject = Intervention::Reject(Some("wrong".into()));
         assert!(
             queue
-                .intervene(&position(offset).into(), &reject)
+                .intervene(&position(offset).into(), &reject, None)
                 .await
                 .unwrap()
                 .applied
@@ -163,7 +163,9 @@ fn a_reminder_that_was_not_scanned_is_not_run_before_the_earlier_messages_of_its
 
         let queue = world.queue().await;
         let run_now = Intervention::RunNow;
-        let result = queue.intervene(&position(offset).into(), &run_now).await;
+        let result = queue
+            .intervene(&position(offset).into(), &run_now, None)
+            .await;
 
         assert!(!result.unwrap().applied);
     });

@@ -1,7 +1,7 @@
 //! Tests that an action stays within the bound of its preview, while the queue works on.
 
 use super::*;
-use crate::{MessageState, PreviewBound, ReplayId, ReplaySelection};
+use crate::{MessageState, PageRequest, PreviewBound, ReplayId, ReplaySelection};
 
 /// Counts through all pages, as a client does. Returns the number of messages, and the bound.
 async fn preview_replay(
@@ -85,5 +85,39 @@ fn a_cancel_leaves_messages_that_have_come_to_match_since_its_preview() {
         };
         assert_eq!(world.cancel_selected(confirmed).await, 1);
         assert_eq!(numbers(&world.drain(secs(200)).await), [0, 2]);
+    });
+}
+
+#[test]
+fn a_look_up_and_a_cancel_count_a_key_that_cannot_be_decoded_once() {
+    run(3, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.broker.append(NewRecord {
+            key: Some("\0\0\0\0\x07unknown schema".into()),
+            ..world.new_record(JOB)
+        });
+        world.produce(keyed(1));
+        world.scan().await;
+        // A message in flight is met in two parts of each search.
+        world.receive_many(2, secs(1)).await;
+        let queue = world.queue().await;
+        let selector = by_key(1);
+
+        let page = PageRequest {
+            limit: 10,
+            after: None,
+        };
+        let finding = queue.find_messages(&selector, &page, far_deadline());
+        let found = finding.await.unwrap();
+        assert_eq!(found.items.len(), 1);
+        assert_eq!(found.omissions.undecodable_keys, 1);
+        assert!(!found.is_complete);
+
+        for request in [preview(&selector), bulk(&selector)] {
+            let cancelled = queue.cancel_selected(&request, far_deadline()).await;
+            let cancelled = cancelled.unwrap();
+            assert_eq!([cancelled.in_flight, cancelled.undecodable_keys], [1, 1]);
+            assert!(!cancelled.is_complete);
+        }
     });
 }

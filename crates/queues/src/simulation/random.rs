@@ -114,7 +114,7 @@ async fn intervene(run: Arc<Run>, number: u32, position: Position) {
     ];
     let intervention = fastrand::choice(&all).unwrap();
     run.model.lock().intervening(number, intervention);
-    let result = queue.intervene(&position.into(), intervention).await;
+    let result = queue.intervene(&position.into(), intervention, None).await;
     if result.is_ok_and(|it| it.applied) {
         run.model.lock().intervened(number, intervention);
     }

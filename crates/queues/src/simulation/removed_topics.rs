@@ -38,7 +38,7 @@ fn its_messages_cannot_be_rejected_or_cancelled() {
         let queue = world.queue().await;
         for position in [redriven.into(), waiting.into()] {
             let rejected = queue
-                .intervene(&position, &Intervention::Reject(None))
+                .intervene(&position, &Intervention::Reject(None), None)
                 .await;
             assert!(matches!(rejected, Err(Error::MessageNotFound(_))));
             let cancelled = queue.cancel(&position).await;

@@ -55,6 +55,12 @@ impl Endings {
         self.0.get(&source)?.get(&Ending::Dead)?.first()
     }
 
+    pub(crate) fn count_cancelled(&self, source: SourceId, among: &OffsetSet) -> u64 {
+        let sets = self.0.get(&source);
+        let cancelled = sets.and_then(|sets| sets.get(&Ending::Cancelled));
+        cancelled.map_or(0, |offsets| offsets.count_shared(among))
+    }
+
     pub(crate) fn cancelled_or_discarded(&self, source: SourceId) -> OffsetSet {
         let mut all = OffsetSet::default();
         for (ending, offsets) in self.0.get(&source).into_iter().flatten() {

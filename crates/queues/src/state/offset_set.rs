@@ -32,6 +32,10 @@ impl OffsetSet {
         u64::try_from(end - 1).map_or(0, |last| self.0.rank(last))
     }
 
+    pub(super) fn count_shared(&self, other: &Self) -> u64 {
+        self.0.intersection_len(&other.0)
+    }
+
     /// Returns the offsets of a range that are not in the set.
     pub(crate) fn missing_in(&self, range: Range<i64>) -> Self {
         let mut missing = RoaringTreemap::new();

@@ -311,6 +311,10 @@ pub struct NodeRegistration {
 pub struct QueueRevision(u64);
 
 impl QueueRevision {
+    pub fn get(self) -> u64 {
+        self.0
+    }
+
     /// Returns the revision that the queue has after its next change.
     pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)

@@ -196,6 +196,18 @@ impl ApiClient {
         self.send(with_body(self.request(method, path), body)).await
     }
 
+    /// Like [`call`](Self::call), with a header such as `if-match`.
+    pub async fn call_with_header(
+        &self,
+        method: Method,
+        path: &str,
+        (name, value): (&str, &str),
+        body: impl Serialize,
+    ) -> ApiResult {
+        let request = self.request(method, path).header(name, value);
+        self.send(with_body(request, body)).await
+    }
+
     /// Creates a request. Complete it with the methods of reqwest and pass it to
     /// [`send`](Self::send).
     pub fn request(&self, method: Method, path: &str) -> RequestBuilder {

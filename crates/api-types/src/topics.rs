@@ -9,9 +9,14 @@ pub const KEYS_MOVE: &str = "With more partitions, most keys move to another par
 
 /// A topic and its partitions.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"topic": "orders", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "own_configs": ["retention.ms"], "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
+#[schema(example = json!({"topic": "orders", "etag": "\"zJ8xU0nKQ3u7yS1kq0Z9Vw\"", "configs": {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "604800000"}, "own_configs": ["retention.ms"], "partitions": [{"partition": 0, "first_offset": 10, "end_offset": 42, "leader": 1, "replicas": [1, 2, 3], "in_sync_replicas": [1, 2, 3]}]}))]
 pub struct TopicDescription {
     pub topic: ApiTopicName,
+    /// The value for `If-Match`: Kafka's id of the topic, in quotes. It changes only when the topic is created
+    /// again. Absent if Kafka reports no id, and for a new topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub etag: Option<String>,
     /// All of Kafka's settings of the topic. Absent if Kafka does not show them, and for a new topic.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]

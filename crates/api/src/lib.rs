@@ -19,6 +19,7 @@
 //! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
+//! precondition.rs  `If-Match` and `If-None-Match`, for the requests that change something
 //! gaps.rs      how the responses of sessions name records that Kafka has deleted
 //! ```
 //! Each handler gets its request from `http/`, which has everything that the parts share.
@@ -43,6 +44,7 @@ mod generator_tests;
 mod health;
 mod ingest;
 mod one_call;
+mod precondition;
 mod prelude;
 mod produce;
 mod queues;

@@ -7,8 +7,9 @@ use sluice_kafka::admin::{
     Admin, ConfigChanges, ConfigOwner, ConfigSource, Configs, MetadataScope, PartitionMetadata,
     TopicSettings,
 };
-use sluice_types::QueueSpec;
+use sluice_types::{QueueSpec, TopicId};
 
+use crate::precondition::{Precondition, entity_tag, precondition_failed};
 use crate::prelude::*;
 use crate::topic_notice::tell_all_nodes;
 
@@ -31,6 +32,23 @@ pub(crate) struct TopicAdmin<'a> {
     request: &'a RequestContext,
     admin: Admin<'a>,
     topic: &'a TopicName,
+    precondition: Precondition,
+}
+
+pub(crate) fn topic_etag(id: TopicId) -> String {
+    entity_tag(String::from(id))
+}
+
+fn topic_replaced() -> Problem {
+    precondition_failed("The topic that you have read is deleted. Another one may have its name.")
+}
+
+/// Describes the error of a request that was only for the topic with this id, if there is one.
+fn deletion_error(error: KafkaError, expected: Option<TopicId>) -> Problem {
+    match error {
+        KafkaError::TopicNotFound(_) if expected.is_some() => topic_replaced(),
+        error => error.into(),
+    }
 }
 
 pub(crate) fn managing_rights(topic: &TopicName) -> RequiredRights<'_> {
@@ -61,9 +79,33 @@ impl<'a> TopicAdmin<'a> {
                 request,
                 admin: request.admin(),
                 topic,
+                precondition: Precondition::default(),
             });
         };
         Err(Problem::new(Code::TopicManagementDisabled, detail))
+    }
+
+    /// Makes changing, emptying and deleting depend on the request's `If-Match` and `If-None-Match`.
+    pub(crate) fn with_precondition(mut self) -> Result<Self, Problem> {
+        self.precondition = Precondition::of(self.request)?;
+        Ok(self)
+    }
+
+    /// Returns the id of the topic, if there is a precondition and Kafka reports ids.
+    async fn check_precondition(&self) -> Result<Option<TopicId>, Problem> {
+        if !self.precondition.is_given() {
+            return Ok(None);
+        }
+        let id = self.admin.topic_id(self.topic).await?;
+        if id.is_none() {
+            // This fails if the topic is missing or hidden. Otherwise only `*` matches it.
+            self.count_partitions().await?;
+        }
+        let etag = id.map(topic_etag).unwrap_or_default();
+        if !self.precondition.holds_for(Some(&etag)) {
+            return Err(topic_replaced());
+        }
+        Ok(id)
     }
 
     /// Returns the partitions of the new topic; none if the settings were only validated, or if Kafka
@@ -132,6 +174,8 @@ impl<'a> TopicAdmin<'a> {
             // These are two requests to Kafka. If it refuses the second, the first must not be made.
             self.admin.add_partitions(self.topic, total, true).await?;
         }
+        // Kafka's requests take no id, so this is the last step before them.
+        self.check_precondition().await?;
         let owner = ConfigOwner::Topic(self.topic.clone());
         self.admin
             .alter_configs(&owner, &change.configs, change.is_validate_only)
@@ -160,35 +204,43 @@ impl<'a> TopicAdmin<'a> {
 
     /// Deletes the topic. If a queue uses it, that must be forced.
     pub(crate) async fn delete(&self, is_forced: bool) -> Result<(), Problem> {
-        self.check_deletion(is_forced).await?;
-        let Admin {
-            kafka, identity, ..
-        } = &self.admin;
-        let mut ids = kafka.topic_ids(vec![self.topic.clone()], identity).await?;
-        let id = ids.remove(self.topic);
-        self.admin.delete_topic(self.topic.clone()).await?;
+        let expected = self.check_deletion(is_forced).await?;
+        let topic = self.topic.clone();
+        let id = if let Some(id) = expected {
+            let deleted = self.admin.delete_topic_by_id(topic, id).await;
+            deleted.map_err(|error| deletion_error(error, expected))?;
+            expected
+        } else {
+            let id = self.admin.topic_id(self.topic).await?;
+            self.admin.delete_topic(topic).await?;
+            id
+        };
         self.confirm(async || self.admin.is_gone(self.topic, id).await)
             .await
     }
 
     /// Deletes the records of the topic. If a queue uses it, that must be forced.
     pub(crate) async fn empty(&self, is_forced: bool) -> Result<(), Problem> {
-        self.check_deletion(is_forced).await?;
-        Ok(self.admin.empty_topic(self.topic).await?)
+        let expected = self.check_deletion(is_forced).await?;
+        let emptied = self.admin.empty_topic(self.topic, expected).await;
+        emptied.map_err(|error| deletion_error(error, expected))
     }
 
-    async fn check_deletion(&self, is_forced: bool) -> Result<(), Problem> {
+    /// Returns the id for which the precondition holds.
+    async fn check_deletion(&self, is_forced: bool) -> Result<Option<TopicId>, Problem> {
         self.request.note_change(|| json!({"force": is_forced}));
         // Only a caller to whom Kafka shows the topic may learn that a queue uses it.
         self.count_partitions().await?;
+        let expected = self.check_precondition().await?;
         if is_forced {
-            return Ok(());
+            return Ok(expected);
         }
         let is_user = |queue: &QueueSpec| {
             queue.topics.contains(self.topic) || queue.dead_letter_topic == *self.topic
         };
         let advice = "Deleting its records loses unfinished messages or dead letters. Delete or change the queue first, or force the deletion.";
-        self.refuse_if_used(is_user, advice).await
+        self.refuse_if_used(is_user, advice).await?;
+        Ok(expected)
     }
 
     /// Waits until no broker lists a deleted topic of this name, whose log would take the first writes.

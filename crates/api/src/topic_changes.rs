@@ -19,7 +19,7 @@ operation! {
     audit: ChangeTopic,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
         TopicManagementDisabled, TopicChangeNotAllowed, TopicNotFound, TopicInUse, TopicRefused,
-        UnsupportedByDevBroker, NoQuorum, OutcomeUnknown,
+        UnsupportedByDevBroker, NoQuorum, OutcomeUnknown, PreconditionFailed,
     ]],
     openapi: {
         operation_id = "change_topic",
@@ -65,7 +65,8 @@ async fn change(
         configs: resets.chain(values).collect(),
         is_validate_only: false,
     };
-    let added = TopicAdmin::new(request, &topic)?.change(&change).await?;
+    let admin = TopicAdmin::new(request, &topic)?.with_precondition()?;
+    let added = admin.change(&change).await?;
     let described = describe_topic(request, topic.clone()).await;
     if described
         .as_ref()
@@ -95,7 +96,7 @@ operation! {
     response_type: Other,
     errors: &[KAFKA_ERRORS, &[
         TopicManagementDisabled, TopicNotFound, TopicInUse, TopicRefused, UnsupportedByDevBroker,
-        NoQuorum, OutcomeUnknown,
+        NoQuorum, OutcomeUnknown, PreconditionFailed,
     ]],
     query: DeleteTopicQuery,
     openapi: {
@@ -125,7 +126,7 @@ impl Input for Delete {
 }
 
 async fn delete(request: &RequestContext, input: Delete) -> Result<Reply, Problem> {
-    let admin = TopicAdmin::new(request, &input.topic)?;
+    let admin = TopicAdmin::new(request, &input.topic)?.with_precondition()?;
     admin.delete(input.is_forced).await?;
     Ok(Reply::no_content())
 }
@@ -141,7 +142,7 @@ operation! {
     response_type: Other,
     errors: &[KAFKA_ERRORS, &[
         TopicManagementDisabled, TopicNotFound, TopicInUse, TopicRefused, PartitionUnavailable,
-        UnsupportedByDevBroker, NoQuorum, OutcomeUnknown,
+        UnsupportedByDevBroker, NoQuorum, OutcomeUnknown, PreconditionFailed,
     ]],
     query: DeleteTopicQuery,
     openapi: {
@@ -152,7 +153,7 @@ operation! {
 }
 
 async fn empty(request: &RequestContext, input: Delete) -> Result<Reply, Problem> {
-    let admin = TopicAdmin::new(request, &input.topic)?;
+    let admin = TopicAdmin::new(request, &input.topic)?.with_precondition()?;
     admin.empty(input.is_forced).await?;
     Ok(Reply::no_content())
 }

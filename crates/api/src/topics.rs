@@ -12,8 +12,9 @@ use sluice_kafka::admin::{
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
 
+use crate::precondition::with_etag;
 use crate::prelude::*;
-use crate::topic_admin::{TopicAdmin, managing_rights};
+use crate::topic_admin::{TopicAdmin, managing_rights, topic_etag};
 use crate::topic_changes::{CHANGE, DELETE, EMPTY};
 
 pub(crate) static API: ApiDefinition = ApiDefinition::new(
@@ -75,7 +76,9 @@ async fn describe(
     request: &RequestContext,
     Describe { topic, .. }: Describe,
 ) -> Result<Reply, Problem> {
-    Reply::json(&describe_topic(request, topic).await?)
+    let description = describe_topic(request, topic).await?;
+    let reply = Reply::json(&description)?;
+    Ok(with_etag(reply, description.etag.as_deref()))
 }
 
 pub(crate) async fn describe_topic(
@@ -83,6 +86,8 @@ pub(crate) async fn describe_topic(
     topic: TopicName,
 ) -> Result<TopicDescription, Problem> {
     let admin = request.admin();
+    // First, so that the id is never that of a later topic than the rest describes.
+    let id = admin.topic_id(&topic).await?;
     let metadata = admin.metadata(MetadataScope::Topic(topic.clone())).await?;
     let partitions: Vec<_> = metadata.topics.into_values().flatten().collect();
     let at = |it: &PartitionMetadata| TopicPartition {
@@ -129,6 +134,7 @@ pub(crate) async fn describe_topic(
         }
     });
     Ok(TopicDescription {
+        etag: id.map(topic_etag),
         partitions: described.collect(),
         configs: configs.collect(),
         own_configs,
@@ -142,6 +148,7 @@ pub(crate) fn hidden_topic(topic: TopicName) -> TopicDescription {
     let warning = "The request has succeeded. Kafka does not show the topic, because the user lacks the ACL Describe on it.";
     TopicDescription {
         topic: ApiTopicName(topic),
+        etag: None,
         configs: BTreeMap::new(),
         own_configs: Vec::new(),
         partitions: Vec::new(),
@@ -203,6 +210,7 @@ async fn create(request: &RequestContext, Create(input): Create) -> Result<Reply
         .map(|it| describe_partition(it, Some(&LogBounds { first, end })));
     let response = Reply::json(&TopicDescription {
         topic,
+        etag: None,
         configs: BTreeMap::new(),
         own_configs: Vec::new(),
         warning: None,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use reqwest::header::IF_MATCH;
 use reqwest::{Identity, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -222,6 +223,14 @@ impl AdminPort {
             }
         };
         builder.build().map_err(|error| root_cause(&error))
+    }
+}
+
+/// Limits a request to the target as it was when the command read it, if it did.
+pub(super) fn if_match(request: RequestBuilder, etag: Option<&str>) -> RequestBuilder {
+    match etag {
+        Some(etag) => request.header(IF_MATCH, etag),
+        None => request,
     }
 }
 

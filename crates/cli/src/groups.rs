@@ -16,7 +16,7 @@ use sluice_api_types::fields::{
 };
 use sluice_types::{GroupId, Offset, Partition, TopicName, TopicPartition};
 
-use super::admin_port::{AdminPort, Client, Failure};
+use super::admin_port::{AdminPort, Client, Failure, if_match};
 use super::exit_status::EXIT_REFUSED;
 use super::sessions::timeline;
 use super::status::{alerts_table, fetch_alerts};
@@ -105,39 +105,33 @@ pub(super) fn groups_table(page: &GroupList) -> String {
 }
 
 /// Returns the topics in which a group has offsets.
-async fn committed_topics(client: &Client, id: &str) -> Result<BTreeSet<String>, Failure> {
-    let group: GroupDescription = client.fetch(client.get(&["api", "groups", id])).await?;
+fn committed_topics(group: &GroupDescription) -> BTreeSet<&str> {
     let committed = group.partitions.iter().filter(|it| it.committed.is_some());
     let others = group.other_offsets.0.topics().keys();
     let topics = committed.map(|it| &it.topic).chain(others);
-    Ok(topics.map(|topic| topic.as_str().to_owned()).collect())
+    topics.map(TopicName::as_str).collect()
 }
 
-/// The request cannot carry the topics that the question has named, so this reads them again.
-async fn confirm_deletion(client: &Client, id: &str) -> Result<(), Failure> {
-    let shown = committed_topics(client, id).await?;
-    let question = if shown.is_empty() {
+/// Returns the `etag` of the group that the question has described.
+async fn confirm_deletion(client: &Client, id: &str) -> Result<String, Failure> {
+    let group: GroupDescription = client.fetch(client.get(&["api", "groups", id])).await?;
+    let topics = Vec::from_iter(committed_topics(&group)).join(", ");
+    let question = if topics.is_empty() {
         format!("Delete the group {id}, which has no offsets?")
     } else {
-        let topics = Vec::from_iter(shown.iter().cloned()).join(", ");
         format!("Delete the group {id} with its offsets in {topics}?")
     };
     confirm(&question, false)?;
-    let current = committed_topics(client, id).await?;
-    let added = Vec::from_iter(current.difference(&shown).cloned()).join(", ");
-    if added.is_empty() {
-        return Ok(());
-    }
-    let message = format!("Nothing was changed. The group now also has offsets in {added}.");
-    Err(Failure::new(EXIT_REFUSED, message))
+    Ok(group.etag)
 }
 
 async fn delete(client: &Client, id: &str, has_yes: bool) -> Result<(), Failure> {
+    let mut etag = None;
     if !has_yes {
-        confirm_deletion(client, id).await?;
+        etag = Some(confirm_deletion(client, id).await?);
     }
     let request = client.request(Method::DELETE, &["api", "groups", id]);
-    client.send(request).await?;
+    client.send(if_match(request, etag.as_deref())).await?;
     client.print_text(&format!("{id} is deleted\n"));
     Ok(())
 }

@@ -11,7 +11,7 @@ use sluice_api_types::topics::{
 };
 use sluice_types::TopicName;
 
-use super::admin_port::{AdminPort, Client, Failure};
+use super::admin_port::{AdminPort, Client, Failure, if_match};
 use super::table::Table;
 use super::terminal::{confirm, show_progress};
 
@@ -101,23 +101,17 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
         }
         Command::Show { topic } => client.get(&["api", "topics", topic.as_str()]),
         Command::Change(args) => return change(client, args).await,
-        Command::Empty(DeleteArgs { topic, force, yes }) => {
-            confirm(&format!("Delete all records of {topic}?"), *yes)?;
-            delete(
-                client,
-                &["api", "topics", topic.as_str(), "records"],
-                *force,
-            )
-            .await?;
+        Command::Empty(args) => {
+            let topic = &args.topic;
+            let question = format!("Delete all records of {topic}?");
+            delete(client, args, &["records"], &question).await?;
             client.print_text(&format!("The records of {topic} are deleted\n"));
             return Ok(());
         }
-        Command::Delete(DeleteArgs { topic, force, yes }) => {
-            confirm(
-                &format!("Delete the topic {topic} with all its records?"),
-                *yes,
-            )?;
-            delete(client, &["api", "topics", topic.as_str()], *force).await?;
+        Command::Delete(args) => {
+            let topic = &args.topic;
+            let question = format!("Delete the topic {topic} with all its records?");
+            delete(client, args, &[], &question).await?;
             client.print_text(&format!("{topic} is deleted\n"));
             return Ok(());
         }
@@ -143,6 +137,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
 
 async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
     let path = ["api", "topics", args.topic.as_str()];
+    let mut etag = None;
     if let Some(total) = args.partitions {
         let topic: TopicDescription = client.fetch(client.get(&path)).await?;
         let before = topic.partitions.len();
@@ -150,13 +145,13 @@ async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
             let question = format!("{KEYS_MOVE} Go from {before} to {total} partitions, for good?");
             confirm(&question, args.yes)?;
         }
+        etag = topic.etag;
     }
     let resets = args.resets.iter().map(|name| (name.clone(), None));
     let configs = args.configs.iter().cloned();
     let configs = configs.map(|(name, value)| (name, Some(value)));
-    let request = client
-        .request(Method::PATCH, &path)
-        .json(&ChangeTopicRequest {
+    let request =
+        if_match(client.request(Method::PATCH, &path), etag.as_deref()).json(&ChangeTopicRequest {
             partitions: args.partitions.map(|count| Integer(count.into())),
             configs: Some(TopicConfigChanges(resets.chain(configs).collect())),
             reset_configs: None,
@@ -168,11 +163,25 @@ async fn change(client: &Client, args: &ChangeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn delete(client: &Client, path: &[&str], is_forced: bool) -> Result<(), Failure> {
+/// Asks, and sends a `DELETE` for a path below that of the topic.
+async fn delete(
+    client: &Client,
+    args: &DeleteArgs,
+    below: &[&str],
+    question: &str,
+) -> Result<(), Failure> {
+    let path = ["api", "topics", args.topic.as_str()];
+    let mut etag = None;
+    if !args.yes {
+        let topic: TopicDescription = client.fetch(client.get(&path)).await?;
+        confirm(question, false)?;
+        etag = topic.etag;
+    }
     let query = DeleteTopicQuery {
-        force: Some(Flag(is_forced)),
+        force: Some(Flag(args.force)),
     };
-    let request = client.request(Method::DELETE, path);
+    let request = client.request(Method::DELETE, &[&path[..], below].concat());
+    let request = if_match(request, etag.as_deref());
     if let Err(mut failure) = client.send(request.query(&query)).await {
         if failure.has_code(Code::TopicInUse) {
             failure.message += " On the command line, add --force.";

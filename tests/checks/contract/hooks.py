@@ -46,6 +46,7 @@ REFUSALS = {
     "invalid_base64": "the formats in the query define what a record must be",
     "out_of_sequence": "only the writer's next number is allowed",
     "idempotency_key_reused": "an earlier case may have used the key",
+    "precondition_failed": "an etag cannot be invented",
     "no_committed_offset": "the group has committed nothing",
 }
 
@@ -59,6 +60,8 @@ REFUSED_FIELDS = {
     "key_header": "it excludes other parameters",
     "key_pointer": "it excludes other parameters",
     "id_pointer": "it excludes id_header",
+    "if-match": "it must be an entity tag",
+    "if-none-match": "it must be an entity tag",
     "idempotency-key": "its quotes must be balanced, and it excludes async and writer",
     "cursor": "a cursor cannot be invented",
     "commit": "it needs a cursor, which cannot be invented",

@@ -180,7 +180,7 @@ async fn a_configured_origin_has_the_whole_api() {
         assert_eq!(
             exposed,
             Some(
-                "allow, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id"
+                "allow, etag, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id"
             )
         );
         assert_eq!(response.header("vary"), Some("origin"));

@@ -14,6 +14,7 @@ mod memory;
 mod metrics;
 mod openapi;
 mod other_kafkas;
+mod preconditions;
 mod probes;
 mod readme;
 mod record_ages;

@@ -29,7 +29,7 @@ async fn a_queue_is_configured_and_described() {
         "paused": false, "retrying": 0, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": null,
         "tenant_header": null, "tenants": [], "read_ahead_limited": false, "compacted": 0,
         "rate_per_second": null, "max_in_flight": null, "tenant_rate_per_second": null,
-        "tenant_max_in_flight": null, "limited_by": [], "workable": 0,
+        "tenant_max_in_flight": null, "limited_by": [], "workable": 0, "etag": configured["etag"],
     });
     defaults
         .as_object_mut()

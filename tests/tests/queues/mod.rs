@@ -16,6 +16,7 @@
 //! purge.rs             queues are emptied
 //! push/                the nodes deliver messages to a URL
 //! configuration.rs     queues are created, changed and deleted
+//! preconditions.rs     a request leaves alone what has changed since its client has read it
 //! names.rs             names that other groups have, or a deleted queue had
 //! delivery_log.rs      logs that are missing, have wrong settings or belong to another cluster
 //! nodes.rs             several nodes, which are killed, frozen, cut off and stopped
@@ -40,6 +41,7 @@ mod moving;
 mod names;
 mod nodes;
 mod order;
+mod preconditions;
 mod purge;
 mod push;
 mod random_faults;

@@ -60,6 +60,40 @@ async fn a_team_changes_and_deletes_its_topic() {
 }
 
 #[tokio::test]
+async fn a_request_for_a_deleted_topic_leaves_its_successor_alone() {
+    let fixture = Fixture::shared().await;
+    let platform = fixture.client("platform");
+    let topic = fixture.create_topic().await;
+    let path = format!("/api/topics/{topic}");
+    let records = format!("{path}/records");
+    let first = platform.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(first.header("etag"), Some(first.str_field("etag")));
+    let of_first = ("if-match", first.str_field("etag"));
+    let requests = [
+        (Method::PATCH, &path, json!({"partitions": 3}), 200),
+        (Method::DELETE, &records, Value::Null, 204),
+        (Method::DELETE, &path, Value::Null, 204),
+    ];
+    for (method, path, body, status) in requests.clone() {
+        let sent = platform.call_with_header(method, path, of_first, body);
+        sent.await.expect(status);
+    }
+    let repeated = platform.call_with_header(Method::DELETE, &path, of_first, ());
+    repeated.await.expect_problem(404, "topic_not_found");
+
+    let again = json!({"topic": topic, "partitions": 1});
+    let created = platform.call(Method::POST, "/api/topics", again).await;
+    created.expect(201);
+    for (method, path, body, _) in requests {
+        let sent = platform.call_with_header(method, path, of_first, body);
+        sent.await.expect_problem(412, "precondition_failed");
+    }
+    let second = platform.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(second["partitions"].as_array().unwrap().len(), 1);
+    platform.call(Method::DELETE, &path, ()).await.expect(204);
+}
+
+#[tokio::test]
 async fn new_partitions_can_be_described_as_soon_as_they_are_confirmed() {
     let fixture = Fixture::shared().await;
     let platform = fixture.client("platform");

@@ -18,6 +18,8 @@ pub struct GroupQuery {
     pub page: Option<PageNumber>,
     /// Whether to ask Kafka for its other consumer groups too; by default `false`
     pub native: Option<Flag>,
+    /// A topic whose `readers` the response also lists. This asks Kafka about every group, for up to 5 s
+    pub readers_of: Option<ApiTopicName>,
 }
 
 /// A page of the list of groups.
@@ -34,6 +36,31 @@ pub struct GroupList {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub native: Option<NativeGroups>,
+    /// Only with `readers_of`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub readers: Option<TopicReaders>,
+}
+
+/// The consumer groups that have offsets or a recent session in a topic, and are not queues. With access
+/// control, only those that you may see.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct TopicReaders {
+    /// The highest lag first.
+    pub groups: Vec<TopicReader>,
+    /// For how many groups Kafka has not told in time whether they read the topic.
+    pub unchecked: usize,
+    /// Why they cannot be listed, or `null`.
+    #[schema(required)]
+    pub error: Option<String>,
+}
+
+/// A group that reads a topic.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct TopicReader {
+    pub group_id: ApiGroupId,
+    /// The records of the topic after its committed offsets; in a partition without one, all of them.
+    pub lag_records: i64,
 }
 
 /// The consumer groups in Kafka that have no recent session, and are not queues. With access control,
@@ -67,7 +94,7 @@ pub struct ListedGroup {
 
 /// A consumer group.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}], "other_offsets": {}, "exists": true}))]
+#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}], "other_offsets": {}, "etag": "\"9c1185a5\"", "exists": true}))]
 pub struct GroupDescription {
     pub group_id: ApiGroupId,
     /// `null` with the broker of `sluice dev`, which cannot list them.
@@ -76,6 +103,8 @@ pub struct GroupDescription {
     pub partitions: Vec<GroupPartition>,
     /// Its offsets in the partitions that it no longer reads. Deleting the group removes them too.
     pub other_offsets: ApiOffsets,
+    /// The value for `If-Match`. It changes with the committed offsets.
+    pub etag: String,
     /// Whether Kafka or Sluice knows the group. Always true with the broker of `sluice dev`, which cannot tell.
     pub exists: bool,
     /// `true` if members or topics are left out, because you may not see them. Otherwise absent.

@@ -81,7 +81,7 @@ choice! {
 
 /// A page of the list of sessions.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[schema(example = json!({"consumers": [{"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "principal": null, "owner": "sluice-0", "epoch": 1, "created_at": 1704537600000i64, "session_timeout_ms": 600000, "live": {"partitions": 3, "lag_records": 5000, "lag_ms": 95000, "idle_ms": 97000, "poll_waiting": false, "client_address": "10.0.3.7", "last_error": null, "diagnosis": {"cause": "not_polling", "detail": "The client does not poll: its last request was 97 s ago."}}}], "next_cursor": null, "total": 1, "causes": {"not_polling": 1}, "silent_nodes": [], "nodes_without_kafka": []}))]
+#[schema(example = json!({"consumers": [{"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "principal": null, "owner": "sluice-0", "epoch": 1, "etag": "\"5f0c9e2a41d37b86\"", "created_at": 1704537600000i64, "session_timeout_ms": 600000, "live": {"partitions": 3, "lag_records": 5000, "lag_ms": 95000, "idle_ms": 97000, "poll_waiting": false, "client_address": "10.0.3.7", "last_error": null, "diagnosis": {"cause": "not_polling", "detail": "The client does not poll: its last request was 97 s ago."}}}], "next_cursor": null, "total": 1, "causes": {"not_polling": 1}, "silent_nodes": [], "nodes_without_kafka": []}))]
 pub struct ConsumerList {
     pub consumers: Vec<ListedConsumer>,
     /// With `sort=id`: send it as `cursor` to get the next page. Otherwise, and on the last page,
@@ -112,6 +112,8 @@ pub struct ListedConsumer {
     pub created_at: i64,
     /// A number that grows each time the session is reopened.
     pub epoch: u64,
+    /// The value for `If-Match`. A later session with the same id has another one.
+    pub etag: String,
     #[schema(value_type = ApiGroupId)]
     pub group_id: GroupId,
     pub mode: ApiAssignmentMode,

@@ -132,6 +132,10 @@ codes! {
         RequestTimeout = "request_timeout", 408, "The request arrived too slowly", Client, No {
             cause: "The body did not arrive before the request's deadline.",
         }
+        PreconditionFailed = "precondition_failed", 412, "The target has changed", Client, Refused {
+            cause: "The queue, topic, group or session does not fit the request's `If-Match` or `If-None-Match`. Nothing changed.",
+            action: "Read it again, and decide whether you still want the change.",
+        }
         BodyTooLarge = "body_too_large", 413, "The body is too large", Client, Refused {
             cause: "The body, or what it expands to, is larger than `limit` bytes. The usual limit is `limits.body_bytes` for writes, and 1 MiB for other requests.",
             action: "Send less in one request, or raise the key that `detail` names.",

@@ -27,7 +27,7 @@ const EXAMPLE: &str = r#"{
     "alert_after_ms": 300000, "backoff_ms": 1000, "blocked": 40,
     "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}],
     "compacted": 0, "dead_letter_error": null, "dead_letter_topic": "thumbnails.dead-letters",
-    "dead_letters": 7, "delayed": 0, "depth": 1204, "in_flight": 12,
+    "dead_letters": 7, "delayed": 0, "depth": 1204, "etag": "\"7\"", "in_flight": 12,
     "isolation_level": "read_committed", "kafka_error": null, "lost": 0, "max_backoff_ms": 300000,
     "max_deliveries": 3, "node": "sluice-1",
     "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1},
@@ -77,6 +77,8 @@ pub struct QueueSetup {
     #[schema(value_type = i64, minimum = 1)]
     pub backoff_ms: u32,
     pub dead_letter_topic: ApiTopicName,
+    /// The value for `If-Match`. It changes when the queue is configured, paused, resumed or created again.
+    pub etag: String,
     pub isolation_level: ApiIsolationLevel,
     #[schema(value_type = i64, minimum = 1)]
     pub max_backoff_ms: u32,

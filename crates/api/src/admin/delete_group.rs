@@ -8,8 +8,9 @@ use sluice_kafka::admin::Admin;
 use sluice_raft::{Command, CommandOutcome};
 use sluice_types::{GroupAcl, KafkaIdentity};
 
-use super::groups::group_in_path;
+use super::groups::{group_etag, group_in_path};
 use super::scope::Scope;
+use crate::precondition::{Precondition, precondition_failed};
 use crate::prelude::*;
 
 operation! {
@@ -26,7 +27,7 @@ operation! {
     audit: DeleteGroup,
     response_type: Other,
     errors: &[KAFKA_ERRORS, &[
-        GroupNotFound, GroupHasMembers, NoQuorum, OutcomeUnknown, UnsupportedByDevBroker,
+        GroupNotFound, GroupHasMembers, NoQuorum, OutcomeUnknown, UnsupportedByDevBroker, PreconditionFailed,
     ]],
     openapi: {
         operation_id = "deleteGroup",
@@ -56,6 +57,7 @@ async fn delete(
     request: &RequestContext,
     DeletedGroup(id): DeletedGroup,
 ) -> Result<Reply, Problem> {
+    let precondition = Precondition::of(request)?;
     let scope = Scope::with_acls(request).await?;
     let admin = request.admin();
     let described = admin.describe_groups(vec![id.clone()]).await?;
@@ -85,10 +87,12 @@ async fn delete(
         // Only the node remembers the group, so no request would make Kafka check this.
         admin.require_group_acl(&id, GroupAcl::Delete).await?;
     }
+    if !described.is_empty() && checks_topics {
+        require_all_topics(request, &id).await?;
+    }
+    // Kafka's request takes no precondition, so this is the last step before it.
+    check_precondition(request, &scope, &id, &precondition).await?;
     if !described.is_empty() {
-        if checks_topics {
-            require_all_topics(request, &id).await?;
-        }
         let deleted = admin.delete_group(id.clone()).await;
         deleted.map_err(|error| match error {
             Error::GroupHasMembers => has_members(),
@@ -103,6 +107,24 @@ async fn delete(
     let principal = request.caller().principal().map(|it| &it.name);
     request.state().monitor.note_group_deleted(&id, principal);
     Ok(Reply::no_content())
+}
+
+async fn check_precondition(
+    request: &RequestContext,
+    scope: &Scope,
+    id: &GroupId,
+    precondition: &Precondition,
+) -> Result<(), Problem> {
+    if !precondition.is_given() {
+        return Ok(());
+    }
+    let monitor = &request.state().monitor;
+    let offsets = monitor.committed_offsets(id, &scope.reading_of(id)).await?;
+    if precondition.holds_for(Some(&group_etag(scope, &offsets))) {
+        return Ok(());
+    }
+    let cause = "The offsets of the group have changed since you read them.";
+    Err(precondition_failed(cause))
 }
 
 /// Kafka refuses to delete a group with members, but queues and manually assigned sessions are none.

@@ -7,9 +7,12 @@ use sluice_api_types::admin::{
     GroupDescription, GroupList, GroupMember, GroupQuery, ListedGroup, NativeGroups,
 };
 use sluice_kafka::admin::MemberDescription;
+use sluice_types::Offsets;
 
 use super::Query;
 use super::scope::{Scope, serve_scoped};
+use super::topic_readers::topic_readers;
+use crate::precondition::entity_tag;
 use crate::prelude::*;
 
 operation! {
@@ -29,37 +32,47 @@ operation! {
     }
 }
 
+/// Returns the groups in Kafka that the caller may use, without those of queues and of Sluice itself.
+///
+/// # Errors
+/// A text that says why they cannot be listed.
+pub(super) async fn usable_groups(request: &RequestContext) -> Result<Vec<GroupId>, String> {
+    // Like topics, these names can belong to teams that do not use Sluice.
+    if !request.entrance().serves_records(request.caller()) {
+        return Err(
+            "other machines can reach this admin port, and no access rules are enforced".to_owned(),
+        );
+    }
+    let listed = request.admin().list_groups().await;
+    let mut groups = listed.map_err(|error| error.to_string())?;
+    groups.retain(|id| {
+        let required = RequiredRights {
+            group: Some(id),
+            ..RequiredRights::default()
+        };
+        let is_own = request.state().queues.uses_group(id) || request.is_reserved_group(id);
+        !is_own && !request.caller().rules_refuse(&required)
+    });
+    Ok(groups)
+}
+
 async fn native_groups(
     request: &RequestContext,
     scope: &Scope,
     search: &str,
     limit: usize,
 ) -> NativeGroups {
-    let refused = |error: String| NativeGroups {
-        error: Some(error),
-        ..NativeGroups::default()
-    };
-    // Like topics, these names can belong to teams that do not use Sluice.
-    if !request.entrance().serves_records(request.caller()) {
-        return refused(
-            "other machines can reach this admin port, and no access rules are enforced".to_owned(),
-        );
-    }
-    let mut groups = match request.admin().list_groups().await {
+    let mut groups = match usable_groups(request).await {
         Ok(groups) => groups,
-        Err(error) => return refused(error.to_string()),
+        Err(error) => {
+            return NativeGroups {
+                error: Some(error),
+                ..NativeGroups::default()
+            };
+        }
     };
-    let state = request.state();
     let recent = scope.groups();
-    groups.retain(|id| {
-        let required = RequiredRights {
-            group: Some(id),
-            ..RequiredRights::default()
-        };
-        let is_own =
-            recent.contains_key(id) || state.queues.uses_group(id) || request.is_reserved_group(id);
-        !is_own && id.as_str().contains(search) && !request.caller().rules_refuse(&required)
-    });
+    groups.retain(|id| !recent.contains_key(id) && id.as_str().contains(search));
     NativeGroups {
         total: groups.len(),
         group_ids: groups.into_iter().take(limit).map(ApiGroupId).collect(),
@@ -105,8 +118,13 @@ async fn list(
         Some(Flag(true)) => Some(native_groups(request, scope, text, query.limit.get()).await),
         _ => None,
     };
+    let readers = match &query.readers_of {
+        Some(ApiTopicName(topic)) => Some(topic_readers(request, scope, topic).await),
+        None => None,
+    };
     Ok(GroupList {
         native,
+        readers,
         groups: page.collect(),
         total,
         measured_at: lags.map(|lags| lags.at.as_millis()),
@@ -145,6 +163,17 @@ pub(super) fn group_in_path(request: &RequestContext) -> Result<GroupId, Problem
         .iter()
         .fold(name, |name, (from, to)| name.replace(from, to));
     parse_text(&name).map_err(|message| invalid_field("group", message))
+}
+
+/// Returns the entity tag of a group with these committed offsets.
+pub(super) fn group_etag(scope: &Scope, offsets: &Offsets) -> String {
+    let mut checksum = crc32fast::Hasher::new();
+    for (at, offset) in offsets.iter() {
+        if scope.may_ask_kafka_about(&at.topic) {
+            checksum.update(format!("{at}/{offset} ").as_bytes());
+        }
+    }
+    entity_tag(format_args!("{:08x}", checksum.finalize()))
 }
 
 struct DescribedGroup {
@@ -220,6 +249,7 @@ async fn describe(
     if reading.topics.is_empty() {
         reading.topics = offsets.topics().keys().cloned().collect();
     }
+    let etag = group_etag(scope, &offsets);
     let partitions = monitor.group_partitions(&id, &reading).await?;
     let shown = HashSet::<_>::from_iter(partitions.iter().map(|it| (&it.topic, it.partition)));
     offsets.retain(|at, _| !shown.contains(&(&at.topic, at.partition.get())));
@@ -228,6 +258,7 @@ async fn describe(
         members,
         partitions,
         other_offsets: ApiOffsets(offsets),
+        etag,
         exists,
         partial: is_partial,
     })

@@ -13,6 +13,7 @@ pub(crate) mod scope;
 mod session_name;
 mod sessions;
 mod streams;
+mod topic_readers;
 mod usage;
 
 use sluice_cluster::peers::{PeerCall, ask_living_nodes};

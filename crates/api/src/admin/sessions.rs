@@ -16,8 +16,9 @@ use sluice_raft::Session;
 use super::scope::{Scope, serve_scoped};
 use super::session_name::{SessionName, find_named};
 use super::{Query, ask_all, is_selected};
+use crate::precondition::Precondition;
 use crate::prelude::*;
-use crate::sessions::delete;
+use crate::sessions::{Delete, DeleteIf, delete, session_etag};
 
 /// The most events in the response about a session.
 const MAX_EVENTS: usize = 100;
@@ -111,6 +112,7 @@ fn listed(session: &Session, live: Option<LiveSession>) -> ListedConsumer {
         consumer_id: session.id.clone(),
         created_at: session.created_at.as_millis(),
         epoch: session.epoch.get(),
+        etag: session_etag(session),
         group_id: spec.group_id.clone(),
         mode: (&session.mode).into(),
         owner: session.owner.name.clone(),
@@ -289,7 +291,7 @@ operation! {
     call: crate::sessions::Delete,
     audit: Delete,
     response_type: Other,
-    errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
+    errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown, PreconditionFailed]],
     openapi: {
         operation_id = "endSession",
         params(("id" = inline(SessionName), Path, description = "The session")),
@@ -302,7 +304,16 @@ async fn end(request: &mut RequestContext) -> Result<Reply, Problem> {
     let scope = Scope::with_acls(request).await?;
     let session = scope.session_to_end(id).await?;
     let operator = request.caller().principal().map(|it| it.name.clone());
-    delete(request, session, DeleteReason::Operator(operator)).await
+    let deletion = Delete(DeleteReason::Operator(operator));
+    let precondition = Precondition::of(request)?;
+    if !precondition.is_given() {
+        return delete(request, session, deletion).await;
+    }
+    let conditional = DeleteIf {
+        delete: deletion,
+        precondition,
+    };
+    delete(request, session, conditional).await
 }
 
 #[cfg(test)]

@@ -14,8 +14,9 @@ use sluice_types::{DeliveryLimits, QueueGroup, QueueSpec, QueueStart, RetryPolic
 use super::command::{Managers, ToQueue, run_on_queue_thread};
 use super::description::{describe_queue, queue_setup};
 use super::push::{self, ApiPush, push_description};
-use super::start;
 use super::{CHANGE_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue, note_change};
+use super::{revision, start};
+use crate::precondition::Precondition;
 use crate::prelude::*;
 
 const START_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -25,12 +26,15 @@ operation! {
     ///
     /// A field that you leave out has its default, except with `recover`. A change applies within about
     /// a second, and workers keep their messages. A paused queue stays paused. The `order` cannot be changed.
+    ///
+    /// To only create a queue, send `If-None-Match: *`. To replace only the settings that you have read, send
+    /// their `etag` as `If-Match`.
     CONFIGURE: PUT "/api/queues/{queue}" => serve_here(configure),
     effect: Write,
     audit: ConfigureQueue,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[
         QueueExists, RecoveryRequired, SchemaRegistryNotConfigured, GroupNotFound, GroupHasMembers,
-        PartitionNotFound, PartitionUnavailable, UnsupportedByDevBroker,
+        PartitionNotFound, PartitionUnavailable, UnsupportedByDevBroker, PreconditionFailed,
     ]],
     openapi: {
         operation_id = "configureQueue",
@@ -168,6 +172,12 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     let name = &input.queue.name;
     let deadline = request.times().work_deadline;
     let queues = &request.state().queues;
+    let precondition = Precondition::of(request)?;
+    // Otherwise, an error about the settings of an unexpected queue could come first.
+    if precondition.is_given() {
+        let current = queues.lookup_latest(name).await?;
+        revision::check(&precondition, current.map(|known| known.revision))?;
+    }
     let mut spec = input.spec;
     let mut mode = PutMode::Refuse;
     let mut kept_start = None;
@@ -198,8 +208,9 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     }
     spec.start = kept_start.unwrap_or(spec.start);
     let spec = Arc::new(spec);
+    let holds = |current| revision::holds(&precondition, current);
     let (known, previous) = queues
-        .put(name, &spec, mode, request.caller(), deadline)
+        .put(name, &spec, mode, holds, request.caller(), deadline)
         .await?;
     match previous {
         None => note_creation(request, name, known.revision, &known.spec),
@@ -239,7 +250,9 @@ fn with_earlier_settings(
     earlier: &QueueSpec,
 ) -> Result<QueueSpec, Problem> {
     let push = push_description(name, earlier, &[], false);
-    let setup = queue_setup(name, earlier, None, push);
+    // The configuration has no revision, so any will do.
+    let revision = sluice_raft::QueueRevision::default();
+    let setup = queue_setup(name, earlier, revision, None, push);
     let mut merged = json!(QueueConfiguration {
         start: ApiQueueStart(QueueStart::Earliest),
         ..QueueConfiguration::from(setup)
@@ -287,7 +300,7 @@ operation! {
     effect: Delete,
     audit: DeleteQueue,
     response_type: Other,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[PreconditionFailed]],
     openapi: {
         operation_id = "deleteQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
@@ -302,10 +315,12 @@ async fn delete(
     let name = &queue.name;
     let queues = &request.state().queues;
     let deadline = request.times().work_deadline;
+    let precondition = Precondition::of(request)?;
     loop {
         let known = queues
             .find_to_delete(name, request.caller(), deadline)
             .await?;
+        revision::check(&precondition, Some(known.revision))?;
         match queue.check_removed_topics(request, &known).await {
             // Only the log knows whose messages it has. Without one to delete, the request ends none.
             Err(problem) if problem.code == Code::DeliveryLogUnusable => {

@@ -8,12 +8,15 @@ use sluice_api_types::queues::{
 };
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_queues::QueueStatus;
+use sluice_raft::QueueRevision;
 use sluice_types::{DeliveryRate, QueueSpec};
 
 use super::RequestedQueue;
 use super::command::{ToQueue, Viewers, run_on_queue_thread};
 use super::push::{ask_pushers, push_description};
+use super::revision::etag;
 use crate::admin::scope::Scope;
+use crate::precondition::with_etag;
 use crate::prelude::*;
 use sluice_cluster::peers::Peers;
 use sluice_cluster::queues::StatusQuery;
@@ -93,17 +96,20 @@ pub(super) async fn describe_queue(
         push_description(name, spec, &pushers, may_read(request, &spec.topics))
     };
     let (push, status) = futures::join!(push, status);
-    Reply::json(&queue_description(request, name, spec, status, push).await)
+    let description = queue_description(request, name, known, status, push).await;
+    let reply = Reply::json(&description)?;
+    Ok(with_etag(reply, Some(&description.setup.etag)))
 }
 
 /// Describes a queue as the caller may see it. `status` is `None` if its owner has not responded.
 pub(crate) async fn queue_description(
     request: &RequestContext,
     name: &QueueName,
-    spec: &QueueSpec,
+    known: &KnownQueue,
     status: Option<QueueStatus>,
     push: Option<PushDescription>,
 ) -> QueueDescription {
+    let spec = &known.spec;
     let mut node = None;
     let mut figures = QueueFigures::default();
     if let Some(status) = status {
@@ -125,7 +131,7 @@ pub(crate) async fn queue_description(
             stuck.worker = None;
         }
     }
-    let setup = queue_setup(name, spec, node, push);
+    let setup = queue_setup(name, spec, known.revision, node, push);
     QueueDescription { setup, figures }
 }
 
@@ -141,6 +147,7 @@ fn retain_topics(figures: &mut QueueFigures, topics: &BTreeSet<TopicName>) {
 pub(super) fn queue_setup(
     name: &QueueName,
     spec: &QueueSpec,
+    revision: QueueRevision,
     node: Option<NodeName>,
     push: Option<PushDescription>,
 ) -> QueueSetup {
@@ -148,6 +155,7 @@ pub(super) fn queue_setup(
         alert_after_ms: spec.alert_after_ms,
         backoff_ms: spec.retry.backoff_ms,
         dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
+        etag: etag(revision),
         isolation_level: ApiIsolationLevel(spec.isolation_level),
         max_backoff_ms: spec.retry.max_backoff_ms,
         max_deliveries: ApiMaxDeliveries(spec.retry.max_deliveries),

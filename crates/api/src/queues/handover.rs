@@ -5,7 +5,8 @@ use sluice_api_types::queues::HandoverResult;
 use sluice_queues::HandoverState;
 
 use super::command::{Managers, ToQueue, run_authorized};
-use super::{MANAGE_ERRORS, ManagedQueue, note_change};
+use super::{MANAGE_ERRORS, ManagedQueue, note_change, revision};
+use crate::precondition::Precondition;
 use crate::prelude::*;
 use sluice_cluster::queues::{self, KnownQueue};
 use sluice_runtime::Deadline;
@@ -24,10 +25,12 @@ operation! {
     /// consumers. If you stop repeating it, the queue continues as before after 10 s. After
     /// `outcome_unknown`, the queue may be paused: repeat the request, or resume the queue. A repeat after
     /// the handover gets 404 `queue_not_found`.
+    ///
+    /// An attempt can change the queue's `etag`, so send `If-Match` only with the first request.
     HAND_OVER: POST "/api/queues/{queue}/hand-over" => serve_here(hand_over),
     effect: Write,
     audit: HandOverQueue,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[GroupHasMembers, TopicNotFound, UpgradeInProgress]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[GroupHasMembers, TopicNotFound, UpgradeInProgress, PreconditionFailed]],
     openapi: {
         operation_id = "handOverQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
@@ -39,10 +42,12 @@ async fn hand_over(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
+    let mut precondition = Precondition::of(request)?;
     loop {
         let known = queue.find(request).await?;
+        revision::check(&precondition, Some(known.revision))?;
         queue.check_removed_topics(request, &known).await?;
-        let attempt = try_handover(request, &queue.name, &known);
+        let attempt = try_handover(request, &queue.name, &known, &mut precondition);
         let result = match attempt.await? {
             Some(HandoverState::Ready(offsets)) => HandoverResult {
                 complete: true,
@@ -79,6 +84,7 @@ async fn try_handover(
     request: &RequestContext,
     name: &QueueName,
     known: &KnownQueue,
+    precondition: &mut Precondition,
 ) -> Result<Option<HandoverState>, Problem> {
     let queues = &request.state().queues;
     let state = request
@@ -96,6 +102,8 @@ async fn try_handover(
     let Some(paused) = queues.replace_spec(name, known, spec).await? else {
         return Ok(None);
     };
+    // It has held for the pause, which has changed the revision.
+    *precondition = Precondition::default();
     let unconfirmed = |error: queues::Error| {
         tracing::warn!(%error, queue = %name, "a queue may stay paused after a failed handover");
         outcome_unknown()

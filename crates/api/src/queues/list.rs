@@ -66,13 +66,13 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
     let scope = Scope::under_any_rules(request);
     let reports = scope.gather(ask_for_reports(request)).await;
     let mut queues = Vec::new();
-    for (name, spec) in scope.queues(request.times().work_deadline).await? {
+    for (name, known) in scope.queues(request.times().work_deadline).await? {
         let status = reports.statuses.get(&name).cloned();
-        let may_read = may_read(request, &spec.topics);
-        let push = push_description(&name, &spec, &reports.pushers, may_read);
+        let may_read = may_read(request, &known.spec.topics);
+        let push = push_description(&name, &known.spec, &reports.pushers, may_read);
         let rate = reports.rates.get(&name);
         queues.push(InspectedQueue {
-            description: queue_description(request, &name, &spec, status, push).await,
+            description: queue_description(request, &name, &known, status, push).await,
             finished_per_second: rate.map(|rate| rate.finished),
             failed_per_second: rate.map(|rate| rate.failed),
         });

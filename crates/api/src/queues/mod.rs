@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! command.rs           takes the commands of the files below to the owner
+//! revision.rs          compares the queue with the precondition of a request
 //! receive.rs           waits for messages
 //! finish.rs            acknowledges, releases, rejects and extends them
 //! selector.rs          selects them for the following three, and for dead letters
@@ -40,6 +41,7 @@ pub(crate) mod push;
 mod receive;
 mod replay;
 mod retry;
+mod revision;
 mod selector;
 mod start;
 #[cfg(test)]
@@ -103,6 +105,7 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     PeerRoute::call::<description::Describe>(),
     PeerRoute::call::<retry::RetryNow>(),
     PeerRoute::call::<purge::Purge>(),
+    PeerRoute::call::<purge::PurgeRevision>(),
     PeerRoute::call::<cancel::CancelSelected>(),
     PeerRoute::call::<messages::FindMessages>(),
     PeerRoute::call::<messages::Intervene>(),

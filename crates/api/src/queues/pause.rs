@@ -2,11 +2,13 @@
 
 use sluice_api_types::admin::EventKind;
 
-use super::{ManagedQueue, note_change};
+use super::{ManagedQueue, note_change, revision};
+use crate::precondition::Precondition;
 use crate::prelude::*;
 
 const PAUSE_ERRORS: &[Code] = &[
     Code::QueueNotFound,
+    Code::PreconditionFailed,
     Code::NoQuorum,
     Code::UpgradeInProgress,
     Code::OutcomeUnknown,
@@ -49,8 +51,10 @@ async fn set_paused<const IS_PAUSED: bool>(
 ) -> Result<Reply, Problem> {
     let queues = &request.state().queues;
     let deadline = request.times().work_deadline;
+    let precondition = Precondition::of(request)?;
+    let holds = |current| revision::holds(&precondition, current);
     let changed = queues
-        .set_paused(&queue.name, IS_PAUSED, request.caller(), deadline)
+        .set_paused(&queue.name, IS_PAUSED, holds, request.caller(), deadline)
         .await?;
     if let Some(revision) = changed {
         let (kind, deed) = if IS_PAUSED {

@@ -281,7 +281,8 @@ impl Recipient for ToInstance {
 pub(super) async fn delete(request: &mut RequestContext) -> Result<Reply, Problem> {
     let session = SessionToDelete::Own(path_instance(request)?);
     request.read_json().await?;
-    crate::sessions::delete(request, session, DeleteReason::Requested).await
+    let deletion = crate::sessions::Delete(DeleteReason::Requested);
+    crate::sessions::delete(request, session, deletion).await
 }
 
 pub(super) fn is_assigned(session: &LocalSession) -> bool {

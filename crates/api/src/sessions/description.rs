@@ -4,15 +4,18 @@ use sluice_actors::SnapshotState;
 use sluice_api_types::sessions::{
     ApiConsumer, ConsumerOptions, ConsumerState, DeleteQuery, FailedTopic,
 };
+use sluice_calls::ServedCall;
 use sluice_cluster::sessions::{DeleteReason, Error, SessionDescription};
 use sluice_kafka::AclOperation;
 use sluice_kafka::admin::Admin;
 use sluice_monitor::RecentSession;
+use sluice_raft::Session;
 use sluice_types::{AdminRight, GroupAcl};
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
 use crate::admin::scope::rules_show;
+use crate::precondition::{Precondition, entity_tag, precondition_failed};
 use crate::prelude::*;
 
 fn parse_reason(request: &RequestContext) -> Result<DeleteReason, Problem> {
@@ -66,26 +69,28 @@ operation! {
 async fn delete_for_reason(request: &mut RequestContext) -> Result<Reply, Problem> {
     let id = request.path_consumer_id()?;
     let reason = parse_reason(request)?;
-    delete(request, SessionToDelete::Own(id), reason).await
+    delete(request, SessionToDelete::Own(id), Delete(reason)).await
 }
 
-pub(crate) async fn delete(
+/// `deletion` is a [`Delete`] or a [`DeleteIf`].
+pub(crate) async fn delete<C: ServedCall<Output = ()>>(
     request: &mut RequestContext,
-    session: SessionToDelete,
-    reason: DeleteReason,
+    session: C::To,
+    deletion: C,
 ) -> Result<Reply, Problem> {
-    let delete = request.admit_call(session, Delete(reason)).await?;
+    let delete = request.admit_call(session, deletion).await?;
+    let is_gone = |code| matches!(code, Code::ConsumerNotFound | Code::PreconditionFailed);
     let mut call = request.call();
     match request.send(&mut call, &delete).await {
         // An attempt whose response was lost has deleted it.
-        Err(problem) if problem.code == Code::ConsumerNotFound && call.routed.may_be_applied => {}
+        Err(problem) if is_gone(problem.code) && call.routed.may_be_applied => {}
         deleted => deleted?,
     }
     Ok(Reply::no_content())
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Delete(DeleteReason);
+pub(crate) struct Delete(pub(crate) DeleteReason);
 
 impl OwnerCall for Delete {
     const NAME: &'static str = "session/delete";
@@ -131,6 +136,40 @@ impl OwnerCall for Delete {
         let deleting =
             ownership.delete_session(here.target.clone(), self.0.clone(), here.call.deadline());
         Ok(deleting.await?)
+    }
+}
+
+pub(crate) fn session_etag(session: &Session) -> String {
+    entity_tag(format_args!("{:016x}", session.creation_stamp.get()))
+}
+
+/// The call to delete a session only if it fits a precondition. A deletion never passes to a later session
+/// with the same id.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DeleteIf {
+    pub(crate) delete: Delete,
+    pub(crate) precondition: Precondition,
+}
+
+impl OwnerCall for DeleteIf {
+    const NAME: &'static str = "session/delete-if";
+    const EFFECT: Effect = Delete::EFFECT;
+    const WHEN_BUSY: WhenBusy = Delete::WHEN_BUSY;
+
+    type To = SessionToDelete;
+    type Output = ();
+
+    fn required_rights<'a>(&'a self, to: &'a SessionToDelete) -> RequiredRights<'a> {
+        self.delete.required_rights(to)
+    }
+
+    async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, Problem> {
+        let etag = session_etag(here.target);
+        if !self.precondition.holds_for(Some(&etag)) {
+            let cause = "The session that you have read has ended, and a new one has its id.";
+            return Err(precondition_failed(cause));
+        }
+        self.delete.run(here).await
     }
 }
 

@@ -33,7 +33,7 @@ mod tests;
 use sluice_http::reply::reset_notice::{ResetNotice, take_reset_notice};
 
 use crate::prelude::*;
-pub(crate) use description::{Delete, delete};
+pub(crate) use description::{Delete, DeleteIf, delete, session_etag};
 pub(crate) use poll::Poll;
 pub(crate) use recipients::{NewSession, SessionToDelete, ToSession};
 pub(crate) use subscribe::set_creator;
@@ -68,6 +68,7 @@ pub(crate) static PEER_ROUTES: &[PeerRoute] = &[
     PeerRoute::call::<assignment::Assign>(),
     PeerRoute::call::<description::Describe>(),
     PeerRoute::call::<description::Delete>(),
+    PeerRoute::call::<description::DeleteIf>(),
     query_route!(ResetNotice, take_reset_notice),
 ];
 

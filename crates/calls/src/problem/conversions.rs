@@ -438,6 +438,10 @@ impl From<queues::Error> for Problem {
             )
             .with("order", json!(order)),
             Error::NeedsRecovery(cause) => needs_recovery(Code::RecoveryRequired, &cause),
+            Error::PreconditionFailed => Self::new(
+                Code::PreconditionFailed,
+                "Nothing was changed. The queue has been configured, paused, resumed, deleted or created since you read it.",
+            ),
             Error::TooManyQueues => Limit::Queues.into(),
             Error::OwnerUnavailable => owner_unavailable(),
             Error::Misdirected => Relocation::Misdirected(None).into(),

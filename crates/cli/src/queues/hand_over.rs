@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use reqwest::Method;
 use sluice_api_types::fields::NoFields;
 use sluice_api_types::queues::{AwaitedMessage, HandoverResult, MessageState};
 use sluice_types::{Offsets, QueueName, counted};
@@ -10,7 +11,7 @@ use tokio::signal::ctrl_c;
 use tokio::time::Instant;
 
 use super::Queue;
-use crate::admin_port::Failure;
+use crate::admin_port::{Failure, if_match};
 use crate::exit_status::EXIT_REFUSED;
 use crate::table::{Table, duration, plain};
 use crate::terminal::{confirm, print_stderr, show_progress};
@@ -32,8 +33,12 @@ pub(super) async fn run(queue: &Queue<'_>, args: &Args) -> Result<(), Failure> {
         "Hand {} over to consumers, and delete the queue?",
         queue.name
     );
-    confirm(&question, args.yes)?;
-    let result = repeat_while_progressing(queue, args.wait).await?;
+    let mut etag = None;
+    if !args.yes {
+        etag = Some(queue.description().await?.setup.etag);
+        confirm(&question, false)?;
+    }
+    let result = repeat_while_progressing(queue, etag, args.wait).await?;
     let Some(offsets) = &result.offsets else {
         queue.client.print(&result, "");
         return Err(Failure::new(EXIT_REFUSED, explain(&result)));
@@ -47,15 +52,19 @@ pub(super) async fn run(queue: &Queue<'_>, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Only the first request has the `etag`, because an attempt can change it.
 async fn repeat_while_progressing(
     queue: &Queue<'_>,
+    mut etag: Option<String>,
     wait: Duration,
 ) -> Result<HandoverResult, Failure> {
     let mut left_before = None;
     let mut changed_at = Instant::now();
     let mut interrupted = pin!(ctrl_c());
     loop {
-        let mut request = pin!(queue.act(&["hand-over"], &NoFields {}));
+        let request = queue.request(Method::POST, &["hand-over"]);
+        let request = if_match(request.json(&NoFields {}), etag.take().as_deref());
+        let mut request = pin!(queue.client.fetch(request));
         let result: HandoverResult = tokio::select! {
             result = &mut request => result?,
             // The node may still complete this request, and then the consumers must be started.

@@ -1,6 +1,7 @@
 //! Lists and recovers the queues that only their delivery logs remember.
 
 use reqwest::Method;
+use reqwest::header::IF_NONE_MATCH;
 use serde_json::json;
 use sluice_api_types::queues::LostQueues;
 
@@ -43,6 +44,7 @@ pub(super) async fn recover(queue: &Queue<'_>, has_yes: bool) -> Result<(), Fail
     show_progress(format_args!("Recovering {name}"));
     let body = json!({"topics": found.topics, "recover": true});
     let request = queue.request(Method::PUT, &[]).json(&body);
+    let request = request.header(IF_NONE_MATCH, "*");
     print_description(queue.client, queue.client.fetch(request).await?);
     Ok(())
 }

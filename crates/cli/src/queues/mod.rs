@@ -9,6 +9,7 @@ mod selector;
 mod settings;
 mod show;
 
+use reqwest::header::IF_MATCH;
 use reqwest::{Method, RequestBuilder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -177,31 +178,35 @@ async fn retry(queue: &Queue<'_>) -> Result<(), Failure> {
 }
 
 /// Names the figures that count unfinished messages, for a question.
-async fn unfinished(queue: &Queue<'_>) -> Result<String, Failure> {
-    let figures = queue.description().await?.figures;
+fn unfinished(QueueDescription { figures, .. }: &QueueDescription) -> String {
     let [depth, retrying, delayed] = [figures.depth, figures.retrying, figures.delayed].map(plain);
-    Ok(format!(
-        "depth: {depth}, retrying: {retrying}, delayed: {delayed}"
-    ))
+    format!("depth: {depth}, retrying: {retrying}, delayed: {delayed}")
 }
 
 async fn purge(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
-    let figures = unfinished(queue).await?;
+    let described = queue.description().await?;
+    let figures = unfinished(&described);
     let question = format!(
         "Drop all messages of {} ({figures}), and all that arrive until you confirm?",
         queue.name
     );
     confirm(&question, has_yes)?;
     show_progress(format_args!("Purging {}", queue.name));
-    switch(queue, "purge", "The queue is purged.\n").await
+    let request = queue.request(Method::POST, &["purge"]).json(&NoFields {});
+    let request = request.header(IF_MATCH, described.setup.etag);
+    queue.client.send(request).await?;
+    queue.client.print_text("The queue is purged.\n");
+    Ok(())
 }
 
 async fn delete(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
-    let figures = unfinished(queue).await?;
+    let described = queue.description().await?;
+    let figures = unfinished(&described);
     let question = format!("Delete {} ({figures})?", queue.name);
     confirm(&question, has_yes)?;
     show_progress(format_args!("Deleting {}", queue.name));
     let request = queue.request(Method::DELETE, &[]);
+    let request = request.header(IF_MATCH, described.setup.etag);
     queue.client.send(request).await?;
     queue.client.print_text("The queue is deleted.\n");
     Ok(())

@@ -2,6 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use reqwest::Method;
+use reqwest::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use serde_json::Value;
 use sluice_api_types::errors::parse_field;
 use sluice_api_types::fields::{ApiTopicName, Integer, LogTime, Text, Topics};
@@ -18,7 +19,7 @@ use sluice_types::{
 use super::Queue;
 use super::show::print_description;
 use crate::admin_port::Failure;
-use crate::exit_status::{EXIT_REFUSED, EXIT_USAGE};
+use crate::exit_status::EXIT_USAGE;
 use crate::terminal::{confirm, show_progress};
 use crate::time::{parse_log_time, parse_millis};
 
@@ -197,21 +198,15 @@ pub(super) async fn create(queue: &Queue<'_>, args: &CreateArgs) -> Result<(), F
                        or --order none. The order cannot be changed later.";
         return Err(Failure::new(EXIT_USAGE, message));
     }
-    // The request would replace the whole configuration of an existing queue.
-    match queue.description().await {
-        Ok(_) => {
-            let name = queue.name;
-            let message = format!("The queue {name} already exists. Use `sluice queues change`.");
-            return Err(Failure::new(EXIT_REFUSED, message));
-        }
-        Err(failure) if failure.has_code(Code::QueueNotFound) => {}
-        Err(failure) => return Err(failure),
-    }
     let order = args.order.unwrap_or(QueueOrder::None);
     let defaults = QueueConfiguration::new(args.topics.clone(), order);
     let configuration = args.settings.apply(&args.start, defaults);
     show_progress(format_args!("Creating {}", queue.name));
-    put(queue, configuration).await.map_err(|mut failure| {
+    let created = put(queue, configuration, IF_NONE_MATCH, "*").await;
+    created.map_err(|mut failure| {
+        if failure.has_code(Code::PreconditionFailed) {
+            failure.message += " Use `sluice queues change`.";
+        }
         // Only a group of consumers can be taken over.
         if failure.has_code(Code::ConsumerGroupExists) && failure.message.contains("\"start\"") {
             failure.message += &format!(" On the command line: --start-group {}", queue.name);
@@ -246,15 +241,23 @@ pub(super) async fn change(queue: &Queue<'_>, args: &ChangeArgs) -> Result<(), F
         let question = format!("Run the push with your rights, instead of those of {principal}?");
         confirm(&question, args.yes)?;
     }
+    let etag = described.etag.clone();
     let mut configuration = args.settings.apply(&args.start, described.into());
     if let Some(topics) = &args.topics {
         configuration.topics = Topics(topics.clone());
     }
-    put(queue, configuration).await
+    put(queue, configuration, IF_MATCH, &etag).await
 }
 
-async fn put(queue: &Queue<'_>, configuration: QueueConfiguration) -> Result<(), Failure> {
+/// The request replaces all settings, so it always has a precondition.
+async fn put(
+    queue: &Queue<'_>,
+    configuration: QueueConfiguration,
+    precondition: HeaderName,
+    etag: &str,
+) -> Result<(), Failure> {
     let request = queue.request(Method::PUT, &[]).json(&configuration);
+    let request = request.header(precondition, etag);
     let described = queue.client.fetch(request).await?;
     print_description(queue.client, described);
     Ok(())

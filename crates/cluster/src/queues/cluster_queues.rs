@@ -178,6 +178,14 @@ impl ClusterQueues {
         }
     }
 
+    /// Returns the queues in the local copy of the registry, sorted by name.
+    pub fn lookup_all(&self) -> Vec<(QueueName, KnownQueue)> {
+        let names = self.0.registry.queues().into_iter();
+        names
+            .filter_map(|(name, _)| self.lookup(&name).map(|known| (name, known)))
+            .collect()
+    }
+
     /// Returns whether a queue in the local copy of the registry uses this Kafka group.
     pub fn uses_group(&self, group: &GroupId) -> bool {
         self.0.registry.queue_of_group(group).is_some()

@@ -176,14 +176,18 @@ impl ClusterQueues {
     /// topic if that is missing. A paused queue stays paused, even if only its log remembers that.
     /// Also returns the configuration that the registry had before.
     ///
+    /// `precondition` gets the revision that the change would replace, or `None` for a new queue. The
+    /// registry applies the change to no other revision.
+    ///
     /// # Errors
-    /// [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],
+    /// [`Error::PreconditionFailed`], [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],
     /// [`Error::TooManyQueues`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`], and the errors of Kafka.
     pub async fn put(
         &self,
         name: &QueueName,
         spec: &Arc<QueueSpec>,
         mode: PutMode,
+        precondition: impl Fn(Option<QueueRevision>) -> bool,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<(KnownQueue, Option<Arc<QueueSpec>>), Error> {
@@ -214,6 +218,9 @@ impl ClusterQueues {
                 QueueStatus::Missing | QueueStatus::Deleting(_) => None,
             };
             let is_active = matches!(entry.status, QueueStatus::Active(_));
+            if !precondition(is_active.then_some(entry.revision)) {
+                return Err(Error::PreconditionFailed);
+            }
             if let Some(current) = &current {
                 let spec = Arc::make_mut(&mut spec);
                 spec.is_paused = current.is_paused;
@@ -330,20 +337,25 @@ impl ClusterQueues {
         }
     }
 
-    /// Pauses or resumes a queue. Returns its new revision, unless it was in that state before.
+    /// Pauses or resumes a queue. Returns its new revision, unless it was in that state before. Then
+    /// `precondition`, which is as for [`put`](Self::put), need not hold, so that a request can be repeated.
     ///
     /// # Errors
-    /// Those of [`find`](Self::find), and [`Error::OutcomeUnknown`].
+    /// Those of [`find`](Self::find), [`Error::PreconditionFailed`] and [`Error::OutcomeUnknown`].
     pub async fn set_paused(
         &self,
         name: &QueueName,
         is_paused: bool,
+        precondition: impl Fn(Option<QueueRevision>) -> bool,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<Option<QueueRevision>, Error> {
         loop {
             let finding = self.find(name, QueueAccess::Manage, caller, deadline);
             let known = finding.await?;
+            if known.spec.is_paused != is_paused && !precondition(Some(known.revision)) {
+                return Err(Error::PreconditionFailed);
+            }
             let mut spec = QueueSpec::clone(&known.spec);
             spec.is_paused = is_paused;
             if !is_paused && spec.group == QueueGroup::HandedOver {

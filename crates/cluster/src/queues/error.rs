@@ -24,6 +24,9 @@ pub enum Error {
     /// The queue has this order, which cannot be changed.
     #[error("the order of a queue cannot be changed")]
     OtherOrder(QueueOrder),
+    /// The queue is not at a revision that the request allows. Nothing has changed.
+    #[error("the queue is not as the request expects")]
+    PreconditionFailed,
     /// The request would have to be a recovery to configure the queue. Nothing has changed.
     #[error(transparent)]
     NeedsRecovery(RecoveryCause),

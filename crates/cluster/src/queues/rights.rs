@@ -2,7 +2,6 @@
 //! Kafka user, Kafka's ACLs for this user decide as well. They must be asked, because the owner reads and
 //! writes as the node's own user.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -101,12 +100,12 @@ impl ClusterQueues {
         &self,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<Vec<(QueueName, Arc<QueueSpec>)>, Error> {
+    ) -> Result<Vec<(QueueName, KnownQueue)>, Error> {
         let _ = self.0.registry.catch_up().await;
         let mut visible = Vec::new();
-        for (name, spec) in self.0.registry.queues() {
+        for (name, known) in self.lookup_all() {
             if self.may_view(&name, caller, deadline).await? {
-                visible.push((name, spec));
+                visible.push((name, known));
             }
         }
         Ok(visible)

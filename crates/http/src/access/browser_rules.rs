@@ -34,8 +34,7 @@ const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 const METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE";
 
 /// The headers of a response that pages can read, besides those that they always can.
-const EXPOSED_HEADERS: &str =
-    "allow, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id";
+const EXPOSED_HEADERS: &str = "allow, etag, idempotent-replayed, retry-after, x-failed-records, x-partial-search, x-request-id";
 
 /// How many seconds a browser remembers that a page is allowed. Chromium limits this to two hours.
 const PREFLIGHT_MAX_AGE: &str = "7200";

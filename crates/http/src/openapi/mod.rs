@@ -8,7 +8,7 @@ mod schemas;
 
 use serde_json::{Value, json};
 use sluice_api_types::fields::ApiTopicName;
-use sluice_api_types::problem::ApiProblem;
+use sluice_api_types::problem::{ApiProblem, Code};
 use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
@@ -123,6 +123,10 @@ pub fn create_document(
 fn complete_operation(operation: &mut Operation, route: &Route, schemas: &mut Schemas) {
     let parameters = operation.parameters.get_or_insert_default();
     parameters.extend(common_headers().map(RefOr::T));
+    let mut codes = route.errors.iter().copied().flatten();
+    if codes.any(|code| *code == Code::PreconditionFailed) {
+        parameters.extend(precondition_headers().map(RefOr::T));
+    }
     schemas.add_body_keywords(operation, json!({"additionalProperties": false}));
     if let Some(RefOr::T(body)) = &mut operation.request_body
         && let Some(content) = body.content.get_mut(JSON)
@@ -162,22 +166,38 @@ fn request_id_header() -> Header {
 }
 
 fn response_header(description: &str, kind: Type) -> Header {
-    let header = HeaderBuilder::new().description(Some(description));
-    header
+    HeaderBuilder::new()
+        .description(Some(description))
         .schema(Some(ObjectBuilder::new().schema_type(kind).build()))
         .build()
 }
 
+fn header(name: &str, description: &str, schema: ObjectBuilder) -> Parameter {
+    ParameterBuilder::new()
+        .name(name)
+        .parameter_in(ParameterIn::Header)
+        .required(Required::False)
+        .description(Some(description))
+        .schema(Some(schema.build()))
+        .build()
+}
+
+fn precondition_headers() -> [Parameter; 2] {
+    [
+        header(
+            "if-match",
+            "The `etag` of the target, with its quotes. If the target has another one, nothing changes",
+            ObjectBuilder::new().schema_type(Type::String),
+        ),
+        header(
+            "if-none-match",
+            "With `*`, nothing changes if the target exists",
+            ObjectBuilder::new().schema_type(Type::String),
+        ),
+    ]
+}
+
 fn common_headers() -> [Parameter; 3] {
-    let header = |name: &str, description: &str, schema: ObjectBuilder| {
-        ParameterBuilder::new()
-            .name(name)
-            .parameter_in(ParameterIn::Header)
-            .required(Required::False)
-            .description(Some(description))
-            .schema(Some(schema.build()))
-            .build()
-    };
     [
         header(
             "x-request-id",

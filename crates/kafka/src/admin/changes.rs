@@ -59,7 +59,7 @@ pub(super) fn topic_change_error(
 ) -> Error {
     match refusal.0 {
         Code::TopicAlreadyExists => Error::TopicExists(topic),
-        Code::UnknownTopicOrPartition => Error::TopicNotFound(vec![topic]),
+        Code::UnknownTopicOrPartition | Code::UnknownTopicId => Error::TopicNotFound(vec![topic]),
         _ => {
             let needed = NeededAcl::topic(operation, &topic);
             change_error(cluster, &format!("the topic {topic}"), needed, refusal)

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{Offsets, Partition, PartitionMap, TopicName, TopicPartition};
+use sluice_types::{Offsets, Partition, PartitionMap, TopicId, TopicName, TopicPartition};
 
 use super::changes::{METADATA_DELAY, check_texts, topic_change_error};
 use super::{AclOperation, Admin, MetadataScope, PartitionMetadata};
 use crate::Error;
-use crate::client::ffi::{self, Request, Response};
+use crate::client::ffi::{self, Refusal, Request, Response};
 use crate::client::{NeededAcl, offset_list};
 
+const DELETE_TOPICS: i16 = 20;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 
 /// A topic to create. What is not set has the brokers' default.
@@ -91,12 +92,49 @@ impl Admin<'_> {
         .await
     }
 
-    /// Deletes all records that the topic has now. Its offsets go on from there.
+    /// Deletes a topic only if it has this id (KIP-516), for which librdkafka has no function. A broker that
+    /// lacks the request deletes the topic by its name.
+    ///
+    /// # Errors
+    /// Those of [`delete_topic`](Self::delete_topic). [`Error::TopicNotFound`] also if it has another id.
+    pub async fn delete_topic_by_id(&self, topic: TopicName, id: TopicId) -> Result<(), Error> {
+        let controller = self.broker_roles().await?.controller;
+        self.run(move |cluster, deadline| {
+            let wait = deadline.remaining();
+            let request = Request::flexible(DELETE_TOPICS, 6).count(1);
+            let request = request.nullable_text(None).uuid(id.get());
+            let request = request.no_tagged_fields().int32(wait.as_millis() as i32);
+            let response = request.send(cluster.native(), controller, wait);
+            let deleted = match response.and_then(|mut it| read_deletion(&mut it)) {
+                Ok(refusal) => refusal.map_or(Ok(()), Err),
+                Err(Code::UnsupportedFeature) => {
+                    ffi::delete_topic(cluster.native(), topic.as_str(), deadline.remaining())
+                }
+                Err(code) => Err((code, code.to_string())),
+            };
+            deleted.map_err(|refusal| {
+                topic_change_error(cluster, AclOperation::Delete, topic, refusal)
+            })
+        })
+        .await
+    }
+
+    /// Returns Kafka's id of a topic; `None` if the topic does not exist, or Kafka reports no id.
+    ///
+    /// # Errors
+    /// If Kafka does not respond in time.
+    pub async fn topic_id(&self, topic: &TopicName) -> Result<Option<TopicId>, Error> {
+        let asking = self.kafka.topic_ids(vec![topic.clone()], &self.identity);
+        Ok(asking.await?.remove(topic))
+    }
+
+    /// Deletes all records that the topic has now. Its offsets go on from there. With an `id`, a topic that
+    /// has another one counts as not found.
     ///
     /// # Errors
     /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
     /// [`Error::KafkaUnavailable`] if a partition has no leader.
-    pub async fn empty_topic(&self, topic: &TopicName) -> Result<(), Error> {
+    pub async fn empty_topic(&self, topic: &TopicName, id: Option<TopicId>) -> Result<(), Error> {
         self.require_real_broker("delete records")?;
         let partitions = self.partitions_for(AclOperation::Delete, [topic]).await?;
         let mut watermarks = self.high_watermarks(partitions.clone()).await?;
@@ -104,6 +142,10 @@ impl Admin<'_> {
         for at in partitions.iter() {
             let no_leader = || Error::KafkaUnavailable(format!("{at} has no leader"));
             ends.insert(&at, watermarks.remove(&at).ok_or_else(no_leader)??);
+        }
+        // Kafka's request takes no id, so this is the last step before it.
+        if id.is_some() && self.topic_id(topic).await? != id {
+            return Err(Error::TopicNotFound(vec![topic.clone()]));
         }
         let needed = NeededAcl::topic(AclOperation::Delete, topic);
         self.run(move |cluster, deadline| {
@@ -196,6 +238,17 @@ impl Admin<'_> {
         self.call_with_acl(controller, request, Some(needed), read_reassignments)
             .await
     }
+}
+
+/// Reads the result for the only topic of a request.
+fn read_deletion(response: &mut Response) -> Result<Option<Refusal>, Code> {
+    let _throttle_time_ms = response.int32()?;
+    let _topics = response.count()?;
+    let _name = response.text()?;
+    let _id = response.uuid()?;
+    let error = response.error()?;
+    let message = response.text()?;
+    Ok(error.map(|code| (code, message)))
 }
 
 fn read_reassignments(response: &mut Response) -> Result<PartitionMap<Reassignment>, Code> {

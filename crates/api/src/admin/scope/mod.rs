@@ -27,14 +27,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access_rules::Caller;
-use sluice_cluster::queues::QueueAccess;
+use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_cluster::sessions::Error;
 use sluice_kafka::AclOperation;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_monitor::{Backlog, RecentSession, alert_in_place_of_hidden, alert_in_place_of_hiding};
 use sluice_raft::{Session, SessionView};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupAcl, PrincipalName, QueueSpec};
+use sluice_types::{GroupAcl, PrincipalName};
 
 use crate::prelude::*;
 use crate::sessions::SessionToDelete;
@@ -431,9 +431,9 @@ impl Scope {
     pub(crate) async fn queues(
         &self,
         deadline: Deadline,
-    ) -> Result<Vec<(QueueName, Arc<QueueSpec>)>, Problem> {
+    ) -> Result<Vec<(QueueName, KnownQueue)>, Problem> {
         Ok(match &self.team {
-            None => self.state.monitor.registry().queues(),
+            None => self.state.queues.lookup_all(),
             Some(team) => self.state.queues.list(team, deadline).await?,
         })
     }

@@ -9,7 +9,7 @@ use sluice_api_types::admin::{
     Alert, AlertKind, AlertList, BacklogCurve, BacklogSample, Cause, ClientRequests, ConsumerList,
     Diagnosis, Event, EventKind, EventList, GroupDescription, GroupLag, GroupList, GroupMember,
     GroupPartition, InspectedConsumer, ListedConsumer, ListedGroup, LiveSession, NativeGroups,
-    SessionPartition,
+    SessionPartition, TopicReader, TopicReaders,
 };
 use sluice_api_types::queues::{InspectedQueue, InspectedQueues, Worker, WorkerId, WorkerList};
 use uuid::Uuid;
@@ -167,6 +167,7 @@ impl Redact for ListedConsumer {
             consumer_id: _,
             created_at: _,
             epoch: _,
+            etag: _,
             group_id: _,
             mode: _,
             // The session's client gets it too.
@@ -247,9 +248,31 @@ impl Redact for GroupList {
             total: _,
             measured_at: _,
             native,
+            readers,
         } = self;
         groups.redact();
         native.redact();
+        readers.redact();
+    }
+}
+
+impl Redact for TopicReaders {
+    fn redact(&mut self) {
+        let Self {
+            groups,
+            unchecked: _,
+            error: _,
+        } = self;
+        groups.redact();
+    }
+}
+
+impl Redact for TopicReader {
+    fn redact(&mut self) {
+        let Self {
+            group_id: _,
+            lag_records: _,
+        } = self;
     }
 }
 
@@ -292,6 +315,8 @@ impl Redact for GroupDescription {
             members,
             partitions,
             other_offsets: _,
+            // It is made only from offsets that the team sees.
+            etag: _,
             exists: _,
             partial: _,
         } = self;

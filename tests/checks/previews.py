@@ -8,12 +8,20 @@ import subprocess
 import time
 
 import live
-from console import KEYS, admin
+from console import KEYS, Console, admin
 from live import Failure, say
 from queue_tasks import WEEK_MS, Worker
 
 # Several partitions, so that both brokers lead some.
 TOPICS = {"backlog": 4, "reminders": 4, "letters": 1, "parcels": 1, "postings": 1, "archives": 1}
+
+# The node serves the next POST, and the page gets no response.
+LOSE_NEXT_POST = """(original => void (window.fetch = async (path, options) => {
+    const response = await original(path, options);
+    if (options.method !== 'POST') return response;
+    window.fetch = original;
+    throw new TypeError('Failed to fetch');
+}))(window.fetch.bind(window))"""
 
 
 class Queue(Worker):
@@ -84,6 +92,7 @@ def check(harness, clients, page):
     delete_group(harness, page)
     end_session(harness, clients, page)
     take_back_and_delete(harness, Queue(harness, clients, "archives"), page)
+    create_queue(harness, page)
 
 
 def replay(harness, queue, page):
@@ -131,6 +140,17 @@ def cancel(harness, queue, page):
     command.confirm("cancelled: 5.")
     queue.expect_count("delayed", 1)
 
+    # The response is lost, and the user confirms again.
+    page.open("queues/reminders?tab=messages&state=delayed&key=last", "last")
+    page.use("button", "Cancel these messages")
+    page.sees("1 message will be cancelled.", within="dialog")
+    page.browser.run(LOSE_NEXT_POST)
+    page.confirm("Cancel these messages of reminders?")
+    page.sees("The node did not respond.", within="dialog")
+    page.confirm("Cancel these messages of reminders?")
+    page.sees("1 message had already been cancelled.", within="dialog", without="in the preview")
+    page.press("Escape")
+
     # The refusal outlives the row.
     queue.produce(["quick"])
     page.open("queues/reminders?tab=messages&state=waiting", "quick")
@@ -158,6 +178,19 @@ def redrive(harness, queue, page):
     command.confirm("redriven: 2.")
     page.confirm("Discard 2 dead letters of letters?")
     page.close("0 dead letters discarded.", "The other 2")
+    queue.expect_count("dead", 1)
+
+    # The dead letter is redriven, and its message fails again.
+    page.sees("No such address\t1\t", "letters / 0 / 2", without="letters / 0 / 0")
+    page.use("td button.danger:not(.preview *)", "Discard")
+    page.sees("Discard: letters / 0 / 2?", within="dialog")
+    admin(harness, "POST", "queues/letters/redrive", {"all": True})
+    received = queue.expect("a", "b", "c")
+    queue.finish("reject", [it for it in received if it["key"] == "c"], reason="Out of stamps")
+    letters = lambda: admin(harness, "GET", "queues/letters/dead-letters")["dead_letters"]
+    live.wait("the second dead letter is written", letters, 30)
+    page.confirm("Discard: letters")
+    page.close("Nothing was changed.", "may have failed again")
     queue.expect_count("dead", 1)
     queue.delete()
 
@@ -263,8 +296,8 @@ def delete_group(harness, page):
     command.shows("with its offsets in postings?")
     reset_books(harness, 0, "archives")
     page.confirm("Its offsets in postings will be lost.")
-    page.close("Nothing was changed.", "offsets in archives")
-    command.confirm("now also has offsets in archives")
+    page.close("Nothing was changed.", "offsets of the group have changed")
+    command.confirm("offsets of the group have changed")
     admin(harness, "DELETE", "groups/books")
 
 
@@ -276,7 +309,7 @@ def end_session(harness, clients, page):
     admin(harness, "POST", "consumers/clerk@shop/end")
     clients.subscribe("clerk", "late", "postings")
     page.confirm("It leaves the group early")
-    page.close("Nothing was changed.", "a new one in the group late")
+    page.close("Nothing was changed.", "a new one has its id")
     admin(harness, "POST", "consumers/clerk@shop/end")
     for group in ("early", "late"):
         admin(harness, "DELETE", f"groups/{group}")
@@ -298,5 +331,19 @@ def take_back_and_delete(harness, queue, page):
     page.use("header button", "Delete")
     admin(harness, "POST", "queues/archives/resume")
     page.confirm("Delete archives?")
-    page.close("Nothing was changed.", "no longer paused")
+    page.close("Nothing was changed.", "resumed")
     queue.delete()
+
+
+def create_queue(harness: live.Harness, page: Console) -> None:
+    """Somebody else is quicker to take the name."""
+    page.open("queues", "Create a queue")
+    page.use("button", "Create a queue")
+    for name, value in [("name", "contested"), ("topics", "postings"), ("order", "none")]:
+        page.choose(f"dialog [name={name}]", value)
+    admin(harness, "PUT", "queues/contested", {"topics": ["archives"]})
+    page.confirm("Create a queue?")
+    page.close("Nothing was changed.", "already exists")
+    if (topics := admin(harness, "GET", "queues/contested")["topics"]) != ["archives"]:
+        raise Failure(f"the dialog has replaced the topics of the queue with {topics}")
+    admin(harness, "DELETE", "queues/contested")

@@ -3,7 +3,7 @@
 import json
 
 import live
-from console import KEYS, MARKUP, Clients, Console
+from console import KEYS, MARKUP, Clients, Console, admin
 from live import say
 
 TOPIC = "managed.refunds"
@@ -16,7 +16,25 @@ def open_setting(page: Console, name: str) -> None:
     page.sees(f"Change {name} of {TOPIC}?", within="dialog")
 
 
-def check(harness: live.Harness, _clients: Clients, page: Console) -> None:
+def created_again(harness: live.Harness, clients: Clients, page: Console) -> None:
+    """The dialog names a group with unread records, and leaves a later topic with the same name alone."""
+    live.wait("records are written", lambda: clients.produce(TOPIC, [{"partition": 0, "value": 1}] * 3), 60)
+    offsets = {"offsets": {TOPIC: {"0": 1}}, "create": True}
+    reset = lambda: admin(harness, "POST", "groups/refunders/reset-offsets", offsets)["complete"]
+    live.wait("the group has its offset", reset, 60)
+    page.use("button", "Delete")
+    page.sees("The group refunders has up to 2 unread records.", within="dialog")
+    page.type("dialog [name=name]", TOPIC)
+    page.look("delete-topic")
+    admin(harness, "DELETE", "groups/refunders")
+    admin(harness, "DELETE", f"topics/{TOPIC}")
+    admin(harness, "POST", "topics", {"topic": TOPIC, "partitions": 1})
+    page.confirm("with all its records?")
+    page.close("Nothing was changed.", "Another one may have its name.")
+    page.sees("Partitions\n1\n")
+
+
+def check(harness: live.Harness, clients: Clients, page: Console) -> None:
     say("creating, changing and deleting a topic")
     page.open("topics", "Create a topic")
     page.use("button", "Create a topic")
@@ -54,6 +72,7 @@ def check(harness: live.Harness, _clients: Clients, page: Console) -> None:
     page.type("dialog [name=name]", TOPIC)
     page.confirm("Delete all records")
     page.close(f"The records of {TOPIC} are deleted.")
+    created_again(harness, clients, page)
 
     queue = f"{harness.nodes[0].url}/api/queues/managed"
     headers = {"Authorization": f"Bearer {KEYS['shop']}"}

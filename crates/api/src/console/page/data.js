@@ -4,7 +4,7 @@
 import { useEffect, useState } from './preact.js';
 
 /**
- * @typedef {{method?: string, body?: any, signal?: AbortSignal, accept?: string}} ApiRequest
+ * @typedef {{method?: string, body?: any, signal?: AbortSignal, accept?: string, precondition?: Record<string, string>}} ApiRequest
  * @typedef {Error & {status?: number, isProblem?: boolean, code?: string, fields?: {field: string, message: string}[]}} Failure
  */
 
@@ -42,8 +42,8 @@ const bodyText = body => (typeof body === 'string' ? body : JSON.stringify(body)
  * @param {string} path
  * @param {ApiRequest} [request]
  */
-export async function send(path, { method = 'GET', body, signal, accept = 'application/json' } = {}) {
-  const headers = { accept };
+export async function send(path, { method = 'GET', body, signal, accept = 'application/json', precondition } = {}) {
+  const headers = { accept, ...precondition };
   if (authorization()) headers.authorization = authorization();
   if (body) headers['content-type'] = 'application/json';
   const options = { method, headers, signal, credentials: user.credentials, body: body && bodyText(body) };
@@ -70,6 +70,12 @@ export async function sendOnce(path, request) {
   return response.status === 204 ? null : response.json();
 }
 
+/**
+ * Returns the precondition that the target is as the page has read it. A topic has no `etag` if Kafka reports no id.
+ * @param {{etag?: string}} target
+ */
+export const unchanged = ({ etag }) => (etag ? { 'If-Match': etag } : undefined);
+
 /** Adds the parameters that have a value to a path. */
 export function withQuery(path, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value || value === 0));
@@ -80,7 +86,7 @@ export function withQuery(path, parameters = {}) {
  * @param {string} path
  * @param {ApiRequest} [request]
  */
-export function curl(path, { method = 'GET', body } = {}) {
+export function curl(path, { method = 'GET', body, precondition = {} } = {}) {
   const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
   return [
     'curl',
@@ -88,6 +94,7 @@ export function curl(path, { method = 'GET', body } = {}) {
     // With only a user, curl asks for the password.
     user.login ? `--user ${quoted(user.login.name)}` : user.me?.principal && '-H "Authorization: Bearer $SLUICE_API_KEY"',
     quoted(new URL(path, location.href).href),
+    ...Object.entries(precondition).map(([name, value]) => `-H ${quoted(`${name}: ${value}`)}`),
     body && `-H 'Content-Type: application/json' -d ${quoted(bodyText(body))}`,
   ]
     .filter(Boolean)

@@ -7,7 +7,7 @@ import { ago, Card, count, messageLink, number, recordLink, Table, text } from '
 import { html, useEffect } from './preact.js';
 import { useRecordsAt } from './reading.js';
 import { storedPart } from './record.js';
-import { Conditions, Filters, isEmpty, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
+import { Conditions, Filters, isEmpty, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, undecodable, useSearch } from './selector.js';
 
 /** Adds up all pages. Returns `{reasons, other, total, lastAt}`, the most frequent reason first. */
 async function countReasons(path, filter) {
@@ -35,12 +35,12 @@ async function countReasons(path, filter) {
 }
 
 /** Describes the response to a redrive or a discard of `expected` dead letters. Unless it is complete, that is an error. */
-function outcome({ redriven, discarded, complete, lost, unwritten }, expected) {
+function outcome({ redriven, discarded, complete, lost, unwritten, undecodable_keys }, expected) {
   const taken = redriven ?? discarded;
   const result = `${count(taken, 'dead letter')} ${redriven == null ? 'discarded' : 'redriven'}.`;
   if (lost > 0) throw new Error(`${result} Kafka has deleted ${count(lost, 'open dead letter')}.`);
   if (unwritten > 0) throw new Error(`${result} ${count(unwritten, 'dead letter')} cannot be written yet.`);
-  if (!complete) throw new Error(`${result} More may be left, because some keys cannot be decoded.`);
+  if (!complete) throw new Error(`${result} ${undecodable(undecodable_keys) || 'More may be left.'}`);
   return taken < expected ? `${result} The other ${number(expected - taken)} had already been redriven, discarded or deleted.` : result;
 }
 
@@ -101,7 +101,7 @@ export function DeadLetters({ queue, query }) {
     const record = records?.find(it => it.partition === letter.partition && it.offset === letter.offset);
     return recordLink({ ...letter, topic }, text(record && storedPart(record, 'value')));
   };
-  const messageOf = ({ origin, timestamp }) => ({ ...origin, timestamp, actions: ['redrive', 'discard'] });
+  const messageOf = ({ origin, timestamp, dead_at }) => ({ ...origin, timestamp, dead_at, actions: ['redrive', 'discard'] });
   const allReasons = kind && html`<button onClick=${() => setQuery({ kind: null })}>Show all errors</button>`;
   return html`
     <${Filters} queue=${queue} query=${query} />

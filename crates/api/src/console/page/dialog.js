@@ -17,8 +17,7 @@ import { html, useLayoutEffect, useRef, useState } from './preact.js';
  * @property {string} [method]
  * @property {(fields: Record<string, string>) => object | string} [body] Makes the request's body from the named fields among the children.
  * @property {(response: any) => string | void} [done] Describes the response, or throws if it is a failure. Without a text, the dialog closes.
- * @property {() => Promise<string | false>} [recheck] For a request that cannot carry the bound of its question. Reads the target
- *   again, and says how it differs from what the dialog shows. If it does, the request is not sent.
+ * @property {ApiRequest['precondition']} [precondition] The headers with which the node refuses the request if its target has changed.
  * @property {boolean} [danger]
  * @property {boolean} [isIncomplete] Whether the request cannot be sent yet.
  * @property {Record<string, string>} [inputs] For each field of the API, the name of its input, if that is another.
@@ -101,21 +100,10 @@ export function FormError({ error }) {
 }
 
 /**
- * Throws if the target of a dialog has changed or cannot be read, or if the user has stopped waiting for it.
- * @param {DialogProps['recheck']} recheck
- * @param {AbortSignal} signal
- */
-async function requireUnchanged(recheck, signal) {
-  const obstacle = await recheck?.().catch(error => error.message);
-  if (obstacle) throw new Error(`Nothing was changed. ${obstacle}`);
-  if (signal.aborted) throw new Error('Nothing was changed.');
-}
-
-/**
  * Asks a question, sends the request, and shows its result until the user closes it.
  * @param {DialogProps} props
  */
-export function Dialog({ label, question, method = 'POST', path, body, done, recheck, danger, isIncomplete, inputs, run = sendOnce, children }) {
+export function Dialog({ label, question, method = 'POST', path, body, done, precondition, danger, isIncomplete, inputs, run = sendOnce, children }) {
   const dialog = useRef();
   const running = useRef();
   const [fields, setFields] = useState({});
@@ -126,7 +114,7 @@ export function Dialog({ label, question, method = 'POST', path, body, done, rec
   }, []);
   // The button that had the focus is gone or disabled by now.
   useLayoutEffect(() => void (result && dialog.current.querySelector('.close').focus()), [result]);
-  const request = () => ({ method, body: body?.(fields) });
+  const request = () => ({ method, body: body?.(fields), precondition });
   /** @param {{target: HTMLInputElement}} event */
   const input = ({ target }) => setFields((/** @type {object} */ old) => ({ ...old, [target.name]: fieldValue(target) }));
   /** @param {Event} event */
@@ -135,8 +123,7 @@ export function Dialog({ label, question, method = 'POST', path, body, done, rec
     running.current = new AbortController();
     setState({ isBusy: true });
     const { signal } = running.current;
-    const outcome = await requireUnchanged(recheck, signal)
-      .then(() => run(path, { ...request(), signal }))
+    const outcome = await run(path, { ...request(), signal })
       .then(response => ({ result: done?.(response) }))
       .catch(error => ({ error }));
     running.current = null;

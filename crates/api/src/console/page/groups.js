@@ -1,7 +1,7 @@
 // The list of consumer groups, and one group.
 
 import { Alerts, alertBadge, Backlog, useAlerts } from './alerts.js';
-import { get, link, useData, withQuery } from './data.js';
+import { link, unchanged, useData, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import { CreateQueue } from './moving.js';
 import { ago, badge, Card, Facts, Notice, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, text, to, topicLinks } from './parts.js';
@@ -58,19 +58,16 @@ function committedTopics({ partitions, other_offsets }) {
   return [...new Set([...read, ...Object.keys(other_offsets)])];
 }
 
-function DeleteGroup({ name, topics }) {
+function DeleteGroup({ name, group }) {
   const path = `api/groups/${encodeURIComponent(name)}`;
-  const recheck = async () => {
-    const added = committedTopics(await get(path)).filter(topic => !topics.includes(topic));
-    return added.length > 0 && `The group now also has offsets in ${added.join(', ')}.`;
-  };
+  const topics = committedTopics(group);
   const done = () => {
     location.assign(link('groups'));
     return `The group ${name} is deleted.`;
   };
   const loss = topics.length > 0 ? `Its offsets in ${topics.join(', ')} will be lost.` : 'It has no offsets.';
   return html`
-    <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path=${path} recheck=${recheck} done=${done}>
+    <${Action} danger label="Delete" question="Delete the group ${name}?" method="DELETE" path=${path} precondition=${unchanged(group)} done=${done}>
       <p>${loss} If a client uses the group again, it starts where its reset policy says. The topics are not changed.</p>
     <//>`;
 }
@@ -101,7 +98,7 @@ export function Group({ name, query }) {
   const isNoQueue = queues?.every(listed => listed.queue !== name);
   const takeOver = topics.length > 0 && isNoQueue && html`<${CreateQueue} group=${name} topics=${topics} />`;
   const isEmpty = members?.length === 0 && sessions.data?.total === 0 && !group.data.partial;
-  const remove = isEmpty && isNoQueue && html`<${DeleteGroup} name=${name} topics=${committedTopics(group.data)} />`;
+  const remove = isEmpty && isNoQueue && html`<${DeleteGroup} name=${name} group=${group.data} />`;
   if (exists === false) {
     return html`<${Page} title=${name} parent="groups" sources=${[group]}><${Notice} tone="plain" title="There is no such group." /><//>`;
   }

@@ -1,6 +1,6 @@
 // One message of a queue: its page, its state, and what can be done with it.
 
-import { get, link, withQuery } from './data.js';
+import { link } from './data.js';
 import { Action } from './dialog.js';
 import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, text, to, words } from './parts.js';
 import { html } from './preact.js';
@@ -40,14 +40,14 @@ const ACTIONS = {
     path: 'messages/take-back',
     effect: 'It becomes ready for another delivery. Its worker may still be running, and can acknowledge it until then.',
     result: 'The message is taken back.',
-    recheck: laterDelivery,
+    takesDelivery: true,
   },
   reject: {
     label: 'Reject',
     path: 'messages/reject',
     effect: 'It becomes a dead letter, which you can redrive later.',
     result: 'The message is a dead letter.',
-    recheck: laterDelivery,
+    takesDelivery: true,
     danger: true,
   },
   cancel: {
@@ -67,42 +67,43 @@ const ACTIONS = {
   },
 };
 
-/** Throws if the message has changed its state, so that the action no longer fits. */
-function checkApplied({ applied, state, result, redriven, discarded }) {
+/** Says why an action was not applied. The response to a redrive or a discard has no `state`. */
+function obstacle(action, state) {
+  if (state === 'in_flight' && ACTIONS[action].takesDelivery) return 'The message has since been delivered to a worker.';
+  if (state === 'ended') return 'The message had already ended. Its page shows how.';
+  return state
+    ? `The state of the message is now: ${words(state)}.`
+    : 'This dead letter was already redriven or discarded. The message may have failed again since.';
+}
+
+/** Throws if the message has changed, so that the action no longer fits. */
+function checkApplied(action, { applied, state, result, redriven, discarded }) {
   if (applied || result === 'cancelled' || redriven || discarded) return;
-  const current = state ?? result;
-  throw new Error(`Nothing was changed. ${current ? `The state of the message is now: ${words(current)}.` : 'The message is no longer a dead letter.'}`);
+  throw new Error(`Nothing was changed. ${obstacle(action, state ?? result)}`);
 }
 
-/** By how many milliseconds the page's clock may gain on that of the queue. */
-const CLOCK_TOLERANCE = 500;
-
-/** Says so if a worker has got the message since `shownAt`. The node itself refuses an action that does not fit the state. */
-async function laterDelivery(name, shown, shownAt) {
-  const { topic, partition, offset, timestamp } = shown;
-  const elapsed = Date.now() - shownAt;
-  const { messages } = await get(withQuery(`api/queues/${name}/messages`, { topic, partition, offset, timestamp }));
-  const current = messages.find(it => it.state === 'in_flight');
-  if (!current) return false;
-  // A delivery that is taken back does not count, so only its age tells it from the next one to the same worker.
-  const isAsOld = shown.state === 'in_flight' && current.in_flight_ms + CLOCK_TOLERANCE >= shown.in_flight_ms + elapsed;
-  const isSame = isAsOld && current.delivery_count === shown.delivery_count && current.worker === shown.worker;
-  return !isSame && `The message has since been delivered to ${current.worker ?? 'a worker'}.`;
-}
-
-/** The buttons for the `actions` of a message in the queue `name`. `shownAt` is when the page has got the message. */
-export function MessageActions({ name, message, shownAt }) {
-  const { topic, partition, offset, timestamp } = message;
-  const body = ({ reason }) => ({ topic, partition, offset, timestamp: timestamp ?? undefined, reason: reason || undefined });
+/** The buttons for the `actions` of a message in the queue `name`. */
+export function MessageActions({ name, message }) {
+  const { topic, partition, offset, timestamp, delivery, dead_at: deadAt } = message;
   return message.actions.map(action => {
-    const { label, path, effect, result, recheck, danger } = ACTIONS[action];
+    const { label, path, effect, result, takesDelivery, danger } = ACTIONS[action];
+    // The node leaves a later delivery and a later dead letter alone.
+    const body = ({ reason }) => ({
+      topic,
+      partition,
+      offset,
+      timestamp: timestamp ?? undefined,
+      delivery: (takesDelivery && delivery) || undefined,
+      dead_before: deadAt ? deadAt + 1 : undefined,
+      reason: reason || undefined,
+    });
     const done = response => {
-      checkApplied(response);
+      checkApplied(action, response);
       return result;
     };
     return html`
       <${Action} key=${action} label=${label} danger=${danger} question="${label}: ${position(message)}?" path="api/queues/${name}/${path}"
-        body=${body} recheck=${recheck && (() => recheck(name, message, shownAt))} done=${done}>
+        body=${body} done=${done}>
         <p>${effect}</p>
         ${action === 'reject' && html`<label>Reason<input name="reason" maxlength="500" autofocus /></label>`}
       <//>`;
@@ -114,9 +115,9 @@ const Payload = ({ record }) => html`
     ${record ? html`<${RecordDetails} record=${record} />` : html`<p class="empty">The record cannot be read. Kafka may have deleted it.</p>`}
   <//>`;
 
-function Details({ name, message, shownAt }) {
+function Details({ name, message }) {
   const { tone, meaning } = STATES[message.state];
-  const actions = html`<span class="actions"><${MessageActions} name=${name} message=${message} shownAt=${shownAt} /></span>`;
+  const actions = html`<span class="actions"><${MessageActions} name=${name} message=${message} /></span>`;
   return html`
     <${Notice} tone=${tone === 'info' ? 'plain' : tone} title=${words(message.state)} action=${actions}>${meaning}<//>
     <${Facts} facts=${{
@@ -145,6 +146,6 @@ export function Message({ name, query }) {
   return html`<${Page} title=${position(selector)} parent="queues" within=${name} sources=${[search]}>
     ${entries.length === 0 && html`<${Notice} tone="plain" title=${missing} />`}
     ${entries.length > 1 && html`<${Notice} tone="warn" title="Several messages have this position.">This happens when a topic is deleted and created again.<//>`}
-    ${entries.map(message => html`<${Details} key=${message.timestamp} name=${name} message=${message} shownAt=${search.at} />`)}
+    ${entries.map(message => html`<${Details} key=${message.timestamp} name=${name} message=${message} />`)}
   <//>`;
 }

@@ -5,7 +5,19 @@ import { keyOf, MessageActions, stateBadge } from './message.js';
 import { ago, Card, Chip, count, messageLink, number, position, Search, Table, text, words } from './parts.js';
 import { html, useState } from './preact.js';
 import { storedKey } from './record.js';
-import { Conditions, Filters, isEmpty, Preview, parsePosition, SEARCH_INTERVAL, SearchPager, selectorOf, sendPages, useSearch } from './selector.js';
+import {
+  Conditions,
+  Filters,
+  isEmpty,
+  Preview,
+  parsePosition,
+  SEARCH_INTERVAL,
+  SearchPager,
+  selectorOf,
+  sendPages,
+  undecodable,
+  useSearch,
+} from './selector.js';
 
 const STATES = ['waiting', 'blocked', 'delayed', 'in_flight', 'retrying', 'dead', 'acknowledged', 'cancelled', 'discarded'];
 const CANCELLABLE = ['waiting', 'delayed', 'retrying'];
@@ -13,15 +25,19 @@ const CANCELLABLE = ['waiting', 'delayed', 'retrying'];
 const inFlight = ({ in_flight }) => (in_flight ? ` ${count(in_flight, 'message')} in flight cannot be cancelled.` : '');
 
 const cancelPreview = response => html`
-  <p><strong>${!response.complete && 'At least '}${count(response.cancelled, 'message')} will be cancelled.</strong>${inFlight(response)}</p>`;
+  <p><strong>${!response.complete && 'At least '}${count(response.cancelled, 'message')} will be cancelled.</strong>${inFlight(response)}</p>
+  ${response.undecodable_keys > 0 && html`<p class="error">${undecodable(response.undecodable_keys)}</p>`}`;
 
 /** Describes the response to a cancel. Unless it is complete, that is an error. */
 function cancelled(response, preview) {
-  const missed = response.complete && response.cancelled < preview.cancelled;
-  const late = missed ? ` For ${number(preview.cancelled - response.cancelled)} of the ${number(preview.cancelled)} in the preview, it was too late.` : '';
-  const result = `${count(response.cancelled, 'message')} cancelled.${late}${inFlight(response)}`;
+  // After a lost response, the same request finds its own work.
+  const { already_cancelled: earlier = 0 } = response;
+  const missed = preview.cancelled - response.cancelled - earlier;
+  const before = earlier > 0 ? ` ${count(earlier, 'message')} had already been cancelled.` : '';
+  const late = response.complete && missed > 0 ? ` ${number(missed)} of the ${number(preview.cancelled)} in the preview had been delivered or had ended.` : '';
+  const result = `${count(response.cancelled, 'message')} cancelled.${before}${late}${inFlight(response)}`;
   if (response.complete) return result;
-  throw new Error(`${result} More may be left, so try again in a moment.`);
+  throw new Error(`${result} ${undecodable(response.undecodable_keys) || 'More may be left, so try again in a moment.'}`);
 }
 
 function CancelSelected({ name, selector }) {
@@ -54,7 +70,7 @@ export function Messages({ queue, query }) {
     ['Attempts', message => number(message.delivery_count), 'n wide'],
     ['Worker', message => text(message.worker), 'wide cut'],
     ['Last error', message => text(message.reason), 'wide cut'],
-    ['', message => html`<${MessageActions} name=${name} message=${message} shownAt=${search.at} />`, 'n wide'],
+    ['', message => html`<${MessageActions} name=${name} message=${message} />`, 'n wide'],
   ];
   return html`
     <${Filters} queue=${queue} query=${query} clears=${['position']}>

@@ -1,6 +1,6 @@
 // Moves work: from a consumer group to a queue, back again, and from one node to another.
 
-import { isTeam, link, sendOnce, useData } from './data.js';
+import { isTeam, link, sendOnce, unchanged, useData } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
 import { count, duration, position, useFields, words } from './parts.js';
 import { html, useState } from './preact.js';
@@ -22,12 +22,8 @@ export function CreateQueue(props) {
   return html`<${DialogButton} label=${label}><${QueueForm} label=${label} ...${props} /><//>`;
 }
 
-/**
- * Creates a queue. With `group`, it takes over that consumer group, which reads `topics`. The request would
- * replace the configuration of an existing queue, so the form refuses the names that exist.
- */
+/** Creates a queue. With `group`, it takes over that consumer group, which reads `topics`. */
 function QueueForm({ label, group: takenOver, topics: itsTopics = [] }) {
-  const queues = useData('api/queues').data?.queues;
   const [mayRecover, setMayRecover] = useState(false);
   const { values, field, checkbox } = useFields({ name: takenOver, group: takenOver, topics: itsTopics.join(', '), start: takenOver ? 'group' : 'earliest' });
   const { name = '', topics, order, start, group, time, offsets: lines = '', recover } = values;
@@ -40,7 +36,6 @@ function QueueForm({ label, group: takenOver, topics: itsTopics = [] }) {
     : [];
   const isMalformed = positions.includes(null);
   const offsets = positions.length > 0 && !isMalformed ? byPartition(positions) : undefined;
-  const exists = queues?.some(listed => listed.queue === name);
   const starts = { earliest: start, latest: start, group: { group: group || name, offsets }, time: time && { timestamp: new Date(time).getTime(), offsets } };
   const body = () => ({ topics: topics.split(/[\s,]+/).filter(Boolean), order, start: starts[start], recover: recover || undefined });
   // A recovery can take the log of another cluster, so it is offered only when the node has asked for it.
@@ -52,8 +47,8 @@ function QueueForm({ label, group: takenOver, topics: itsTopics = [] }) {
   const open = () => void location.assign(link('queues', name));
   return html`
     <${Dialog} label=${label} question="${label}?" method="PUT" path="api/queues/${encodeURIComponent(name)}"
-      inputs=${{ queue: 'name', timestamp: 'time' }} body=${body} run=${run} done=${open}
-      isIncomplete=${!queues || !name || !topics || !order || exists || !starts[start] || isMalformed}>
+      inputs=${{ queue: 'name', timestamp: 'time' }} body=${body} precondition=${{ 'If-None-Match': '*' }} run=${run} done=${open}
+      isIncomplete=${!name || !topics || !order || !starts[start] || isMalformed}>
       <div class="fields">
         <label>Name<input ...${field('name')} autofocus /></label>
         <label>Topics<input ...${field('topics')} placeholder="orders, refunds" /></label>
@@ -76,7 +71,6 @@ function QueueForm({ label, group: takenOver, topics: itsTopics = [] }) {
       ${start === 'group' && html`<p>Stop the group's consumers first. They process the records of each key in order: choose <em>By key</em> to keep that.</p>`}
       ${start === 'group' && group && group !== name && html`<p>Under another name, the queue works beside the group. It does not notice the group's consumers, and cannot hand back to them.</p>`}
       ${mayRecover && html`<label class="inline"><input ...${checkbox('recover')} />Recover (undo a handover, or replace a delivery log that is lost or belongs to a cluster that is gone)</label>`}
-      ${exists && html`<p class="error" role="alert">This queue already exists.</p>`}
     <//>`;
 }
 
@@ -91,9 +85,10 @@ function HandoverProgress({ progress: { unfinished, unchecked, paused, waiting_f
     </div>`;
 }
 
-export const HandOver = ({ name }) => html`<${DialogButton} danger label="Hand over"><${HandoverDialog} name=${name} /><//>`;
+export const HandOver = ({ queue }) => html`<${DialogButton} danger label="Hand over"><${HandoverDialog} queue=${queue} /><//>`;
 
-function HandoverDialog({ name }) {
+function HandoverDialog({ queue }) {
+  const name = queue.queue;
   const [progress, setProgress] = useState(null);
   // A request that is cut off can still delete the queue, so the last one is always awaited.
   const run = async (path, { signal: stopped, ...request }) => {
@@ -103,6 +98,8 @@ function HandoverDialog({ name }) {
         if (response.complete) return;
         if (response.dead_letters > 0) throw new Error(`Redrive or discard its ${count(response.dead_letters, 'dead letter')} first.`);
         setProgress(response);
+        // An attempt can change the etag, and so can the resume that the dialog asks for.
+        request.precondition = undefined;
         await new Promise(resolve => setTimeout(resolve, HANDOVER_PAUSE));
       }
       throw new Error('The handover was stopped. The queue stays, and delivers all its messages again within 10 s.');
@@ -112,7 +109,7 @@ function HandoverDialog({ name }) {
   };
   return html`
     <${Dialog} danger label="Hand over" question="Hand ${name} over to Kafka consumers?" path="api/queues/${name}/hand-over"
-      run=${run} done=${() => `The offsets are committed, and the queue is deleted. You can now start the consumers of the group ${name}.`}>
+      precondition=${unchanged(queue)} run=${run} done=${() => `The offsets are committed, and the queue is deleted. You can now start the consumers of the group ${name}.`}>
       <p>Keep the workers running. They finish the messages that a consumer would skip. Then the queue commits its offsets to the group ${name}, and is deleted.</p>
       ${progress && html`<${HandoverProgress} progress=${progress} />`}
     <//>`;

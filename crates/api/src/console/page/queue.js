@@ -1,7 +1,7 @@
 // One queue: its figures, its status, and the tabs for its messages, dead letters and replays.
 
 import { Alerts, QueueCharts, useAlerts } from './alerts.js';
-import { get, link, useData, withQuery } from './data.js';
+import { link, unchanged, useData, withQuery } from './data.js';
 import { DeadLetters } from './dead-letters.js';
 import { Action } from './dialog.js';
 import { Messages } from './messages.js';
@@ -167,17 +167,14 @@ function Status({ queue, alerts }) {
     </div>`;
 }
 
-function DeleteQueue({ name }) {
-  const recheck = async () => {
-    const { queues } = await get('api/queues');
-    return queues.some(it => it.queue === name && !it.paused) && 'The queue is no longer paused.';
-  };
+function DeleteQueue({ queue }) {
+  const name = queue.queue;
   const done = () => {
     location.assign(link('queues'));
     return `The queue ${name} is deleted.`;
   };
   return html`
-    <${Action} danger label="Delete" question="Delete ${name}?" method="DELETE" path="api/queues/${name}" recheck=${recheck} done=${done}>
+    <${Action} danger label="Delete" question="Delete ${name}?" method="DELETE" path="api/queues/${name}" precondition=${unchanged(queue)} done=${done}>
       <p>The queue's progress and delayed messages will be lost, and its dead letters can no longer be redriven. Its topics are not deleted.</p>
       <p>Workers that still run will get an error.</p>
     <//>`;
@@ -192,13 +189,15 @@ function Actions({ queue }) {
       <p>This skips the remaining wait of all messages that are retrying when you confirm. A moment ago, there were ${number(queue.retrying)}.</p>
     <//>`;
   const whilePaused = html`
-    <${DeleteQueue} key="delete" name=${name} />
-    <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Workers will receive messages again.</p><//>`;
+    <${DeleteQueue} key="delete" queue=${queue} />
+    <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume" precondition=${unchanged(queue)}>
+      <p>Workers will receive messages again.</p>
+    <//>`;
   const pause = html`
     <${Action} key="pause" label="Pause" question="Pause ${name}?" path="${path}/pause">
       <p>Messages in flight can still finish. No others are delivered until you resume the queue.</p>
     <//>`;
-  return html`${queue.retrying > 0 && retry}<${StartReplay} key="replay" queue=${queue} />${queue.paused ? whilePaused : pause}<${HandOver} name=${name} />`;
+  return html`${queue.retrying > 0 && retry}<${StartReplay} key="replay" queue=${queue} />${queue.paused ? whilePaused : pause}<${HandOver} queue=${queue} />`;
 }
 
 const TABS = { status: Status, messages: Messages, dead_letters: DeadLetters, replays: Replays };

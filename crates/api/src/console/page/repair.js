@@ -128,6 +128,8 @@ function Skip({ group, topic, partition, from, offset, isBlamed }) {
   const body = () => ({ from: { [topic]: { [partition]: from } }, offsets: { [topic]: { [partition]: offset + 1 } } });
   const done = response => {
     const [{ result, from: current }] = response.partitions;
+    // After a lost response, the same request finds its own work.
+    if (result === 'outdated' && current === offset + 1) return `The group is already past the record at offset ${number(offset)}.`;
     if (result === 'outdated') throw new Error(`Nothing was skipped, because the group has moved to offset ${number(current)}.`);
     checkComplete(response);
     return `The record at offset ${number(offset)} is skipped.`;

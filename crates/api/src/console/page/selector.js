@@ -50,15 +50,19 @@ export function Conditions({ selector: { key, key_base64, tenant, state, reason,
   return conditions.length > 0 && html`<div>${conditions.map(condition => html`<p><strong>${condition}</strong></p>`)}</div>`;
 }
 
-/** Like `useData`, but joins short pages. `data` is `{entries, next, records, backTo, isIncomplete}`, with the entries of `field`. */
+/** Returns the sentence for the `undecodable_keys` of a response, if there are any. */
+export const undecodable = keys => keys > 0 && `This leaves out ${count(keys, 'message')} whose key cannot be decoded.`;
+
+/** Like `useData`, but joins short pages. `data` is `{entries, next, records, backTo, isIncomplete, undecodableKeys}`, with the entries of `field`. */
 export function useSearch(path, query, field, interval) {
   return useData(path && withQuery(path, query), interval, async () => {
-    const found = { entries: [], next: query.after, records: 0, backTo: null };
+    const found = { entries: [], next: query.after, records: 0, backTo: null, undecodableKeys: 0 };
     for (let request = 0; request < MAX_REQUESTS; request++) {
       const page = await get(withQuery(path, { ...query, after: found.next, limit: PAGE_SIZE - found.entries.length }));
       found.entries.push(...page[field]);
       found.next = page.next;
       found.isIncomplete = page.complete === false;
+      found.undecodableKeys += page.undecodable_keys;
       found.records += page.searched.records;
       found.backTo = page.searched.back_to ?? found.backTo;
       if (!found.next || found.entries.length >= PAGE_SIZE) break;
@@ -74,7 +78,7 @@ export function SearchPager({ search: { data, path }, query }) {
   const end = data.isIncomplete ? 'Some records or keys cannot be read, so messages may be missing.' : 'There are no more.';
   return html`
     <div class="pager">
-      <span>${searched} ${data.next ? 'There may be more.' : end}</span>
+      <span>${searched} ${data.next ? 'There may be more.' : end} ${undecodable(data.undecodableKeys)}</span>
       <${Copy} value=${curl(path)} />
       ${query.after && html`<button onClick=${() => setQuery({})}>First</button>`}
       ${data.next && html`<button onClick=${() => setQuery({ after: data.next })}>Next</button>`}
@@ -82,7 +86,7 @@ export function SearchPager({ search: { data, path }, query }) {
 }
 
 /** The fields of a response that count only its own page. */
-const COUNTS = ['cancelled', 'in_flight', 'redriven', 'discarded', 'matching', 'unknown', 'left_out', 'undecodable_keys'];
+const COUNTS = ['cancelled', 'already_cancelled', 'in_flight', 'redriven', 'discarded', 'matching', 'unknown', 'left_out', 'undecodable_keys'];
 
 /** An error of a later page would otherwise look as if nothing was changed. */
 function withProgress(error, total, { body }) {

@@ -1,6 +1,6 @@
 // The list of sessions, and one session.
 
-import { get, link, useData, withQuery } from './data.js';
+import { link, unchanged, useData, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import {
   ago,
@@ -144,16 +144,11 @@ export function Session({ name }) {
   const session = useData(`${path}/details`, 1000);
   const { consumer, partitions, requests, events } = session.data ?? {};
   const live = consumer?.live;
-  const recheck = async () => {
-    const { consumer: current } = await get(session.path);
-    if (!current) return 'The session has already ended.';
-    return current.created_at !== consumer.created_at && `The session has ended, and a new one in the group ${current.group_id} has its id.`;
-  };
   const end =
     consumer &&
     html`
       <${ResetOffsets} group=${consumer.group_id} topics=${[...new Set([...partitions.map(it => it.topic), ...consumer.topics])]} />
-      <${Action} danger label="End session" question="End the session ${name}?" path="${path}/end" recheck=${recheck}
+      <${Action} danger label="End session" question="End the session ${name}?" path="${path}/end" precondition=${unchanged(consumer)}
         done=${() => `The session ${name} has ended.`}>
         <p>It leaves the group ${consumer.group_id}, and other members get its partitions. Its client gets 404, and can subscribe again.</p>
       <//>`;

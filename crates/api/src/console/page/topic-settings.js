@@ -1,7 +1,7 @@
 // @ts-check
 // The settings of a topic, and the dialogs that create, change, empty and delete topics.
 
-import { link, withQuery } from './data.js';
+import { link, unchanged, useData, withQuery } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
 import { Card, count, Table, useFields } from './parts.js';
 import { html, useState } from './preact.js';
@@ -9,6 +9,7 @@ import { html, useState } from './preact.js';
 /**
  * @typedef {object} Topic The response of `GET /api/topics/{topic}`.
  * @property {string} topic
+ * @property {string} [etag]
  * @property {Record<string, string>} [configs]
  * @property {string[]} [own_configs]
  * @property {object[]} partitions
@@ -43,7 +44,7 @@ function PartitionsForm({ topic }) {
   const done = changed => `The topic has ${count(changed.partitions.length, 'partition')}.`;
   return html`
     <${Dialog} danger label="Add partitions" question="Add partitions to ${topic.topic}?" method="PATCH" path=${pathOf(topic)}
-      body=${() => ({ partitions: asNumber(values.partitions) })} done=${done} isIncomplete=${!values.partitions}>
+      precondition=${unchanged(topic)} body=${() => ({ partitions: asNumber(values.partitions) })} done=${done} isIncomplete=${!values.partitions}>
       <label>Partitions afterwards (now ${topic.partitions.length})<input ...${field('partitions')} inputmode="numeric" autofocus /></label>
       <p><strong>Most keys will move to another partition.</strong> Existing records stay where they are, so a key's new records can be read before its old ones. Partitions cannot be removed.</p>
     <//>`;
@@ -56,7 +57,8 @@ function SettingForm({ topic, name }) {
   /** @param {Topic} changed */
   const done = changed => `${name} is ${changed.configs?.[name] || 'empty'}.`;
   return html`
-    <${Dialog} label="Change" question="Change ${name} of ${topic.topic}?" method="PATCH" path=${pathOf(topic)} body=${body} done=${done}>
+    <${Dialog} label="Change" question="Change ${name} of ${topic.topic}?" method="PATCH" path=${pathOf(topic)}
+      precondition=${unchanged(topic)} body=${body} done=${done}>
       <label>Value<input ...${field('value')} disabled=${values.reset} autofocus /></label>
       ${topic.own_configs?.includes(name) && html`<label class="inline"><input ...${checkbox('reset')} />Use the brokers' default</label>`}
       ${/retention|^cleanup\.policy$/.test(name) && html`<p>Kafka soon deletes the records that the new value does not keep, even if nobody has read them.</p>`}
@@ -64,14 +66,46 @@ function SettingForm({ topic, name }) {
 }
 
 /**
- * Sends a `DELETE` once the user has typed the name of the topic.
+ * @typedef {object} Readers The `readers` of `GET /api/groups`.
+ * @property {{group_id: string, lag_records: number}[]} groups
+ * @property {number} unchecked
+ * @property {string | null} error
+ */
+
+/** In milliseconds. Each request asks Kafka about every group. */
+const READERS_INTERVAL = 60000;
+const MAX_NAMED_GROUPS = 10;
+
+/**
+ * Names the groups that would lose records.
+ * @param {{readers?: Readers, failure?: Error}} props
+ */
+function UnreadRecords({ readers, failure }) {
+  const error = readers ? readers.error : failure?.message;
+  if (error) return html`<p class="error">Groups may have unread records. They cannot be listed: ${error}</p>`;
+  if (!readers) return html`<p class="faint">Looking for groups with unread records…</p>`;
+  const behind = readers.groups.filter(it => it.lag_records > 0);
+  const named = behind.slice(0, MAX_NAMED_GROUPS);
+  return html`
+    <div>
+      ${named.map(it => html`<p><strong>The group ${it.group_id} has up to ${count(it.lag_records, 'unread record')}.</strong></p>`)}
+      ${behind.length > named.length && html`<p>And ${count(behind.length - named.length, 'more group')}.</p>`}
+      ${readers.unchecked > 0 && html`<p class="error">Kafka has not told whether ${count(readers.unchecked, 'group')} would lose records.</p>`}
+      ${behind.length === 0 && readers.unchecked === 0 && html`<p>No group that you have access to has unread records.</p>`}
+    </div>`;
+}
+
+/**
+ * Sends a `DELETE` once the user has seen who would lose records, and has typed the name of the topic.
  * @param {{topic: Topic, label: string, question: string, path: string, done: () => string}} props
  */
 function DeletionForm({ topic, label, question, path, done }) {
   const { values, field, checkbox } = useFields({});
+  const { data, error } = useData(withQuery('api/groups', { readers_of: topic.topic, limit: 1 }), READERS_INTERVAL);
   return html`
-    <${Dialog} danger label=${label} question=${question} method="DELETE"
-      path=${withQuery(path, { force: values.force })} done=${done} isIncomplete=${values.name !== topic.topic}>
+    <${Dialog} danger label=${label} question=${question} method="DELETE" path=${withQuery(path, { force: values.force })}
+      precondition=${unchanged(topic)} done=${done} isIncomplete=${values.name !== topic.topic || !(data || error)}>
+      <${UnreadRecords} readers=${data?.readers} failure=${error} />
       <label>Type its name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
       <label class="inline"><input ...${checkbox('force')} />Force the deletion, even if a queue uses the topic</label>
     <//>`;

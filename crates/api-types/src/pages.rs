@@ -1,9 +1,12 @@
 //! Defines the query and the response of `/api/topics/{topic}/records`.
 
+use std::time::Duration;
+
 use crate::prelude::*;
-use crate::queues::{FromTime, UntilTime};
+use crate::queues::UntilTime;
 use crate::sessions::Gap;
 use crate::streams::MAX_CURSOR_BYTES;
+use crate::time::parse_log_time;
 
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
@@ -13,14 +16,17 @@ pub struct RecordsQuery {
     /// The offset in `partition` at which the first page begins
     pub offset: Option<OffsetInQuery>,
     /// Only records from this time on: `earliest` (the default), a time such as
-    /// `2026-01-31T12:00:00Z`, or milliseconds since 1970-01-01 UTC
-    pub from: Option<FromTime>,
+    /// `2026-01-31T12:00:00Z`, or milliseconds since 1970-01-01 UTC. With `latest`, the first page
+    /// begins at the end of the log
+    pub from: Option<PageStart>,
     /// Only records before this time; by default `latest`
     pub until: Option<UntilTime>,
     /// The `cursor` of the previous page. Repeat the other parameters
     pub after: Option<Text<{ MAX_CURSOR_BYTES }>>,
     /// The most records in the page, {min} to {max}; by default {default}
     pub max_records: RecordLimit,
+    /// How many milliseconds to wait for a first record, {min} to {max}; by default 0
+    pub timeout_ms: Option<WaitInQuery>,
     /// How keys are returned; by default as text
     pub key_format: Option<ApiFormat>,
     /// How values are returned; by default as JSON, or as text if they are not JSON
@@ -34,6 +40,43 @@ pub struct RecordsQuery {
     pub as_text: Option<Flag>,
     /// How headers are returned; by default as an object
     pub headers_format: Option<ApiHeadersFormat>,
+}
+
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+pub struct PageStart(pub LogTime);
+
+inline_schema!(
+    PageStart = json!({"type": ["string", "integer"], "format": "int64", "examples": ["earliest"]})
+);
+
+impl PageStart {
+    fn parse(text: &str) -> Result<Self, String> {
+        parse_log_time(text).map(Self)
+    }
+}
+
+/// How long a request waits for records.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+pub struct WaitInQuery(pub Duration);
+
+inline_schema!(
+    WaitInQuery =
+        json!({"type": "integer", "format": "int64", "minimum": 0, "maximum": MAX_WAIT_MS})
+);
+
+const MAX_WAIT_MS: u64 = 300_000;
+
+impl WaitInQuery {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.parse::<u64>() {
+            Ok(millis @ 0..=MAX_WAIT_MS) => Ok(Self(Duration::from_millis(millis))),
+            _ => Err(format!(
+                "must be an integer from 0 to {MAX_WAIT_MS}, not {text:?}"
+            )),
+        }
+    }
 }
 
 /// The most records in a page: {min} to {max}, by default {default}.

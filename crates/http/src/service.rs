@@ -61,7 +61,7 @@ struct ReceivedRequest<'a> {
     path: &'a PathRoutes,
     request_id: &'a HeaderValue,
     started_at: Instant,
-    permit: &'a RequestPermit,
+    permit: &'a Rc<RequestPermit>,
     connection: Option<&'a SendState>,
     certificate: Option<&'a ClientCertificate>,
     trace: &'a TraceSpan,
@@ -120,7 +120,7 @@ impl PortService {
         let span = labels.log_span(state, path.template, &trace);
         let closes_connection =
             has_outdated_certificate(&data, &*state.clock) || !allows_keep_alive(&http);
-        let permit = RequestPermit::new(data.get::<ConnectionUse>().cloned());
+        let permit = Rc::new(RequestPermit::new(data.get::<ConnectionUse>().cloned()));
         permit.track_body(&mut http);
         let received = ReceivedRequest {
             http,
@@ -291,6 +291,7 @@ impl PortService {
             Allowed::OnlyFinishing(limited) => Err(limited.limit),
         };
         request.connection = received.connection.cloned();
+        request.permit = Some(Rc::clone(received.permit));
         request.details = record.details();
         let handled = (route.handler)(request).await;
         let reply = handled.map_err(|problem| match &allowed {

@@ -61,7 +61,7 @@ pub use producer::{
 };
 pub use reader::{
     Fetched, FetchedPartitions, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader,
-    TailBody, TailRecords, TailWriter, TopicLog, TopicTail, WantedOffsets,
+    TailRecords, TopicLog, TopicReader, WantedOffsets,
 };
-pub use reader::{LagRequest, PageRecords, PageRequest, TimeRange};
+pub use reader::{Found, LagRequest, OffsetRanges, REFUSED_DELAY, Search, TimeRange};
 pub use sample_broker::SampleBroker;

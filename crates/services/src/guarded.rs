@@ -3,7 +3,7 @@
 use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::{Keys, Transactions};
-use sluice_kafka::{LagRequest, ProducerTotals, Producers, TopicTail};
+use sluice_kafka::{LagRequest, ProducerTotals, Producers, TopicReader};
 use sluice_runtime::{Budget, Deadline};
 use sluice_streams::TopicStreams;
 use sluice_types::{GroupId, TopicName};
@@ -14,7 +14,7 @@ pub struct Guarded {
     pub(crate) producers: Producers,
     pub(crate) transactions: Transactions,
     pub(crate) keys: Keys,
-    pub(crate) topic_tail: TopicTail,
+    pub(crate) topic_reader: TopicReader,
     pub(crate) topic_streams: TopicStreams,
 }
 
@@ -32,10 +32,6 @@ impl Guarded {
         self.transactions(caller, topics).map(|_| &self.keys)
     }
 
-    pub fn topic_tail(&self, caller: &Caller, required: &RequiredRights<'_>) -> Option<&TopicTail> {
-        (!caller.rules_refuse(required)).then_some(&self.topic_tail)
-    }
-
     pub fn topic_streams(
         &self,
         caller: &Caller,
@@ -44,7 +40,7 @@ impl Guarded {
         (!caller.rules_refuse(required)).then_some(&self.topic_streams)
     }
 
-    /// See [`TopicTail::group_lag`]. It needs no right to read, because it returns nothing of a record.
+    /// See [`TopicReader::group_lag`]. It needs no right to read, because it returns nothing of a record.
     ///
     /// # Errors
     /// If Kafka refuses a request, or does not respond for every partition.
@@ -55,7 +51,7 @@ impl Guarded {
         request: LagRequest,
     ) -> Result<i64, sluice_kafka::Error> {
         let principal = caller.sharing_principal();
-        self.topic_tail.group_lag(admin, principal, request).await
+        self.topic_reader.group_lag(admin, principal, request).await
     }
 
     /// Returns the memory for records that Kafka has not acknowledged yet.

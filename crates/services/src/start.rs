@@ -12,7 +12,7 @@ use sluice_cluster::{ClusterMember, ControlThread, NodeHealth, TransactionRecove
 use sluice_config::Config;
 use sluice_formats::RecordEncoder;
 use sluice_kafka::transaction::{Keys, KeysConfig, Transactions};
-use sluice_kafka::{Kafka, Producers, TopicTail};
+use sluice_kafka::{Kafka, Producers, TopicReader};
 use sluice_monitor::{Monitor, MonitorParts};
 use sluice_push::{PushParts, Pushers};
 use sluice_runtime::{ResponseBudget, Tasks};
@@ -223,17 +223,17 @@ impl ServiceParts {
             max_bytes: config.limits.idempotency_bytes,
         };
         let keys = Keys::start(&transactions, for_keys, metrics).map_err(StartError::Producers)?;
-        let topic_tail = TopicTail::new(kafka, response_budget);
+        let topic_reader = TopicReader::new(kafka, response_budget);
         let limits = StreamsConfig {
             max_topics: config.limits.stream_topics,
             buffer_bytes: config.limits.stream_buffer_bytes,
         };
         Ok(Guarded {
-            topic_streams: TopicStreams::new(limits, kafka, topic_tail.clone(), metrics)?,
+            topic_streams: TopicStreams::new(limits, kafka, topic_reader.clone(), metrics)?,
             producers,
             transactions,
             keys,
-            topic_tail,
+            topic_reader,
         })
     }
 }

@@ -5,16 +5,18 @@
 //!                                        start                           end
 //!   a client's offset     catch-up reader  |      pulls from the buffer    | waits
 //! ```
-//! A client that wants only some keys is woken only for these, and finds them through an index.
+//! A client that wants only some keys, or some values of a header, is woken only for these, and finds
+//! them through an index.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use sluice_runtime::HeldBytes;
+use sluice_types::{FilterField, ReadFilter};
 use tokio::sync::Notify;
 
-use crate::record::Record;
+use crate::record::{MANY_HEADERS, Record, SCHEMA_KEY, Term, header_term, key_term};
 
 /// Records that follow a client's position, in order within each partition.
 #[derive(Default)]
@@ -28,16 +30,23 @@ pub(crate) struct Batch {
 /// A client of the buffer.
 pub(crate) struct Subscriber {
     pub(crate) id: u64,
-    /// The hashes of the only keys that it wants.
-    pub(crate) keys: Option<Vec<u64>>,
+    /// It wants only the records that have one of these.
+    pub(crate) terms: Option<Vec<Term>>,
     pub(crate) wake: Arc<Notify>,
 }
 
 impl Subscriber {
-    fn groups(&self) -> Vec<Option<u64>> {
-        let keys = self.keys.as_ref();
-        keys.map_or(vec![None], |keys| keys.iter().copied().map(Some).collect())
+    fn groups(&self) -> Vec<Option<Term>> {
+        let terms = self.terms.as_ref();
+        terms.map_or(vec![None], |all| all.iter().copied().map(Some).collect())
     }
+}
+
+/// How many bytes of records a pull takes: in all, and of each partition. The last record can exceed them.
+#[derive(Clone, Copy)]
+pub(crate) struct PullSize {
+    pub(crate) total: u64,
+    pub(crate) each: u64,
 }
 
 struct PartitionBuffer {
@@ -45,8 +54,8 @@ struct PartitionBuffer {
     start: i64,
     end: i64,
     records: VecDeque<Arc<Record>>,
-    /// The hash of the key, and the offset.
-    by_key: BTreeSet<(u64, i64)>,
+    /// The terms of each record, with its offset.
+    index: BTreeSet<(Term, i64)>,
 }
 
 impl PartitionBuffer {
@@ -62,7 +71,7 @@ impl PartitionBuffer {
     fn pull(
         &self,
         offset: i64,
-        keys: Option<&[u64]>,
+        terms: Option<&[Term]>,
         capacity: &mut u64,
         batch: &mut Batch,
     ) -> i64 {
@@ -74,13 +83,13 @@ impl PartitionBuffer {
             batch.records.push_back(Arc::clone(record));
             None
         };
-        let Some(keys) = keys else {
+        let Some(terms) = terms else {
             let mut records = self.records.range(self.index_of(offset)..);
             return records.find_map(take).unwrap_or(self.end);
         };
         let next = |from: i64| {
-            let first = |key: &u64| self.by_key.range((*key, from)..=(*key, i64::MAX)).next();
-            keys.iter().filter_map(first).map(|found| found.1).min()
+            let first = |term: &Term| self.index.range((*term, from)..=(*term, i64::MAX)).next();
+            terms.iter().filter_map(first).map(|found| found.1).min()
         };
         let offsets = std::iter::successors(next(offset), |last| next(last + 1));
         let mut records = offsets.map(|offset| &self.records[self.index_of(offset)]);
@@ -94,29 +103,52 @@ pub(crate) struct Buffer {
     /// The partition of each record, the oldest first.
     arrivals: VecDeque<u32>,
     bytes: Arc<AtomicU64>,
-    /// The subscribers by the hash of a key that they want; `None` for those that want all.
-    groups: HashMap<Option<u64>, HashMap<u64, Arc<Notify>>>,
-    /// The subscribers with keys that have pulled everything. They can skip all later records: up
-    /// to these offsets, or up to the end while none of their keys has come. So they need no
+    /// The subscribers by a term that they want; `None` for those that want all.
+    groups: HashMap<Option<Term>, HashMap<u64, Arc<Notify>>>,
+    /// The subscribers with terms that have pulled everything. They can skip all later records: up
+    /// to these offsets, or up to the end while none of their terms has come. So they need no
     /// catch-up reader if the buffer drops the records of others.
     idle: HashMap<u64, Option<Arc<[i64]>>>,
 }
 
 impl Buffer {
+    /// Returns terms of which every record that passes this filter has one, if there are such. Of several
+    /// conditions, it takes the one that the fewest subscribers share, because that wakes the fewest.
+    pub(crate) fn terms_for(&self, filter: &ReadFilter, topic: &str) -> Option<Vec<Term>> {
+        let mut choices: Vec<(Vec<Term>, Term)> = Vec::new();
+        if let Some(keys) = filter.exact_keys(topic) {
+            let terms = keys.iter().map(|key| key_term(key.as_bytes()));
+            choices.push((terms.collect(), SCHEMA_KEY));
+        }
+        for (field, values) in filter.requested.fields() {
+            if let FilterField::Header(name) = field {
+                let values = values.iter();
+                let terms = values.map(|value| header_term(name.as_bytes(), value.as_bytes()));
+                choices.push((terms.collect(), MANY_HEADERS));
+            }
+        }
+        let count = |term: &Term| self.groups.get(&Some(*term)).map_or(0, HashMap::len);
+        let choices = choices.into_iter();
+        let (mut terms, unindexed) =
+            choices.min_by_key(|(terms, _)| terms.iter().map(count).sum::<usize>())?;
+        terms.push(unindexed);
+        Some(terms)
+    }
+
     pub(crate) fn subscribe(&mut self, subscriber: &Subscriber) {
-        for key in subscriber.groups() {
-            let group = self.groups.entry(key).or_default();
+        for term in subscriber.groups() {
+            let group = self.groups.entry(term).or_default();
             group.insert(subscriber.id, Arc::clone(&subscriber.wake));
         }
     }
 
     pub(crate) fn unsubscribe(&mut self, subscriber: &Subscriber) {
         self.idle.remove(&subscriber.id);
-        for key in subscriber.groups() {
-            let group = self.groups.entry(key).or_default();
+        for term in subscriber.groups() {
+            let group = self.groups.entry(term).or_default();
             group.remove(&subscriber.id);
             if group.is_empty() {
-                self.groups.remove(&key);
+                self.groups.remove(&term);
             }
         }
     }
@@ -151,7 +183,7 @@ impl Buffer {
                 start: offset,
                 end: offset,
                 records: VecDeque::new(),
-                by_key: BTreeSet::new(),
+                index: BTreeSet::new(),
             });
         }
     }
@@ -165,9 +197,9 @@ impl Buffer {
             if record.offset() < partition.end {
                 continue;
             }
-            if let Some(key) = record.key_hash() {
-                partition.by_key.insert((key, record.offset()));
-                for (id, wake) in self.groups.get(&Some(key)).into_iter().flatten() {
+            for term in record.terms() {
+                partition.index.insert((term, record.offset()));
+                for (id, wake) in self.groups.get(&Some(term)).into_iter().flatten() {
                     // The others pull again anyway.
                     if let Some(skip_to @ None) = self.idle.get_mut(id) {
                         *skip_to = Some(Arc::clone(&before));
@@ -207,8 +239,8 @@ impl Buffer {
         for record in records.filter(|record| reaching.contains(&record.partition)) {
             let partition = &mut self.partitions[record.partition];
             if record.offset() < partition.start {
-                let key = record.key_hash();
-                partition.by_key.extend(key.zip(Some(record.offset())));
+                let entries = record.terms().map(|term| (term, record.offset()));
+                partition.index.extend(entries);
                 record.enter(&self.bytes);
                 partition.records.push_front(Arc::clone(record));
                 self.arrivals.push_front(record.partition as u32);
@@ -227,8 +259,8 @@ impl Buffer {
             && let partition = &mut self.partitions[number as usize]
             && let Some(record) = partition.records.pop_front()
         {
-            if let Some(key) = record.key_hash() {
-                partition.by_key.remove(&(key, record.offset()));
+            for term in record.terms() {
+                partition.index.remove(&(term, record.offset()));
             }
             partition.start = record.offset() + 1;
             record.leave();
@@ -236,15 +268,15 @@ impl Buffer {
     }
 
     /// Returns what follows these offsets of these partitions; `None` if the buffer begins later.
-    /// It stops after `capacity` bytes. The subscriber must use up the batch before it pulls again.
+    /// The subscriber must use up the batch before it pulls again.
     pub(crate) fn pull(
         &mut self,
         subscriber: &Subscriber,
         positions: impl Iterator<Item = (usize, i64)>,
-        mut capacity: u64,
+        mut size: PullSize,
     ) -> Option<Batch> {
-        let keys = subscriber.keys.as_deref();
-        let idle = keys.and_then(|_| self.idle.remove(&subscriber.id));
+        let terms = subscriber.terms.as_deref();
+        let idle = terms.and_then(|_| self.idle.remove(&subscriber.id));
         let mut batch = Batch::default();
         let mut is_behind = false;
         let mut is_complete = true;
@@ -257,7 +289,11 @@ impl Buffer {
             });
             is_behind |= from < partition.start;
             let end = if (partition.start..partition.end).contains(&from) {
-                partition.pull(from, keys, &mut capacity, &mut batch)
+                let allowed = size.total.min(size.each);
+                let mut capacity = allowed;
+                let end = partition.pull(from, terms, &mut capacity, &mut batch);
+                size.total -= allowed - capacity;
+                end
             } else {
                 from
             };
@@ -270,7 +306,7 @@ impl Buffer {
         if is_behind && idle.is_none() {
             return None;
         }
-        if keys.is_some() && is_complete {
+        if terms.is_some() && is_complete {
             self.idle.insert(subscriber.id, None);
         }
         (!is_behind || !batch.ends.is_empty()).then_some(batch)
@@ -279,13 +315,17 @@ impl Buffer {
 
 #[cfg(test)]
 mod tests {
-    use sluice_types::{Offset, RecordHeaders, RecordRef};
+    use sluice_types::{Filter, Offset, RecordHeaders, RecordRef};
 
     use super::*;
-    use crate::record::filter_hashes;
 
     fn batch(records: &[(i64, &str)]) -> Batch {
         let copy = |(offset, key): &(i64, &str)| {
+            let headers: [(&[u8], Option<&[u8]>); 3] = [
+                (b"tenant", Some(b"acme")),
+                (b"binary", Some(b"\xff\0")),
+                (b"turn", Some(key.as_bytes())),
+            ];
             Record::copy(&RecordRef {
                 topic: "t",
                 partition: 0,
@@ -293,7 +333,7 @@ mod tests {
                 timestamp: 0,
                 key: Some(key.as_bytes()),
                 value: None,
-                headers: RecordHeaders::empty(),
+                headers: &RecordHeaders::from_iter(headers),
             })
         };
         Batch {
@@ -303,22 +343,34 @@ mod tests {
         }
     }
 
-    fn buffer_with(start: i64, keys: Option<&[&str]>) -> (Buffer, Subscriber) {
-        let hashes = |keys: &[&str]| filter_hashes(keys.iter().copied());
+    fn subscribe(buffer: &mut Buffer, id: u64, filter: Filter) -> Subscriber {
         let subscriber = Subscriber {
-            id: 1,
-            keys: keys.map(hashes),
+            id,
+            terms: buffer.terms_for(&filter.into(), "t"),
             wake: Arc::default(),
         };
+        buffer.subscribe(&subscriber);
+        subscriber
+    }
+
+    fn buffer_with(start: i64, keys: Option<&[&str]>) -> (Buffer, Subscriber) {
+        let mut filter = Filter::default();
+        for key in keys.unwrap_or_default() {
+            filter.add(FilterField::Key, *key);
+        }
         let mut buffer = Buffer::default();
         buffer.extend([start].into_iter());
-        buffer.subscribe(&subscriber);
+        let subscriber = subscribe(&mut buffer, 1, filter);
         (buffer, subscriber)
     }
 
     /// Returns the offsets of the records, and the position after them.
     fn pull(buffer: &mut Buffer, subscriber: &Subscriber, from: i64) -> Option<(Vec<i64>, i64)> {
-        let batch = buffer.pull(subscriber, [(0, from)].into_iter(), u64::MAX)?;
+        let size = PullSize {
+            total: u64::MAX,
+            each: u64::MAX,
+        };
+        let batch = buffer.pull(subscriber, [(0, from)].into_iter(), size)?;
         let offsets = batch.records.iter().map(|record| record.offset());
         Some((
             offsets.collect(),
@@ -342,7 +394,7 @@ mod tests {
         buffer.trim(0);
         assert_eq!(pull(&mut buffer, &all, 12), None);
         assert_eq!(buffer.bytes.load(Ordering::Relaxed), 0);
-        assert!(buffer.partitions[0].by_key.is_empty());
+        assert!(buffer.partitions[0].index.is_empty());
     }
 
     #[test]
@@ -363,5 +415,23 @@ mod tests {
         buffer.trim(0);
         assert_eq!(pull(&mut buffer, &keyed, 6), Some((vec![], 7)));
         assert_eq!(pull(&mut buffer, &keyed, 7), None, "its own record is gone");
+    }
+
+    #[test]
+    fn a_record_wakes_few_of_the_clients_that_wait_for_different_values_of_a_header() {
+        let mut buffer = Buffer::default();
+        buffer.extend([0].into_iter());
+        let subscribers = Vec::from_iter((0..1_000).map(|id| {
+            let mut filter = Filter::default();
+            filter.add(FilterField::Header("tenant".to_owned()), "acme");
+            filter.add(FilterField::Header("turn".to_owned()), format!("{id}"));
+            let subscriber = subscribe(&mut buffer, id, filter);
+            assert_eq!(pull(&mut buffer, &subscriber, 0), Some((vec![], 0)));
+            subscriber
+        }));
+        let woken = buffer.append(batch(&[(0, "x"), (1, "7"), (2, "y")]));
+        assert_eq!(woken.len(), 2, "only the first one waits for the tenant");
+        assert_eq!(pull(&mut buffer, &subscribers[7], 0), Some((vec![1], 3)));
+        assert_eq!(pull(&mut buffer, &subscribers[8], 0), Some((vec![], 3)));
     }
 }

@@ -8,11 +8,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_kafka::{Error as KafkaError, Kafka, LogEvent, TopicLog, TopicTail};
+use sluice_kafka::admin::Admin;
+use sluice_kafka::{AclOperation, Error as KafkaError, Kafka, LogEvent, TopicLog, TopicReader};
 use sluice_runtime::{Budget, Count, Deadline, Headroom, Reservation, ResponseBudget};
 use sluice_types::{KafkaIdentity, PrincipalName, TopicName};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Error;
 use crate::buffer::{Batch, Buffer};
@@ -58,7 +59,7 @@ pub struct TopicStreams(pub(crate) Arc<Shared>);
 pub(crate) struct Shared {
     config: StreamsConfig,
     pub(crate) kafka: Arc<Kafka>,
-    pub(crate) tail: TopicTail,
+    pub(crate) reader: TopicReader,
     pub(crate) catch_up: CatchUp,
     /// The streams that need a catch-up reader. It has no limit, and only feeds their gauge.
     pub(crate) catching_up: Budget<Count>,
@@ -79,14 +80,14 @@ impl TopicStreams {
     pub fn new(
         config: StreamsConfig,
         kafka: &Arc<Kafka>,
-        tail: TopicTail,
+        reader: TopicReader,
         registry: &prometheus::Registry,
     ) -> Result<Self, prometheus::Error> {
         let metrics = Metrics::register(registry)?;
         Ok(Self(Arc::new(Shared {
             config,
             kafka: Arc::clone(kafka),
-            tail,
+            reader,
             catch_up: CatchUp::new(ResponseBudget::new(config.buffer_bytes / 2)),
             catching_up: Budget::count(u64::MAX).with_gauge(metrics.catching_up.clone()),
             in_flight: JsonInFlight::default(),
@@ -167,12 +168,14 @@ pub(crate) struct Description {
 pub(crate) struct FeedState {
     /// Unique among all feeds.
     pub(crate) epoch: u64,
-    log: Option<Arc<TopicLog>>,
+    pub(crate) log: Option<Arc<TopicLog>>,
     pub(crate) buffer: Buffer,
     /// Why the streams must end.
     pub(crate) failure: Option<KafkaError>,
     reader: Reader,
     missing_since: Option<Instant>,
+    /// When the feed has last had a client.
+    used_at: Option<Instant>,
 }
 
 #[derive(Default, PartialEq)]
@@ -270,9 +273,46 @@ impl Feed {
 
     /// Starts the reader at the end of the log, unless the feed has one.
     pub(crate) fn follow(self: &Arc<Self>, state: &mut FeedState) {
+        state.used_at = Some(Instant::now());
         if state.reader == Reader::NotNeeded {
             self.start_reader(state);
         }
+    }
+
+    /// Makes sure that the feed reads the topic. Kafka is asked only if it does not do so already.
+    pub(crate) async fn start(self: &Arc<Self>, deadline: Deadline) -> Result<(), KafkaError> {
+        let is_reading = {
+            let state = self.state.lock();
+            let is_well = state.failure.is_none() && state.missing_since.is_none();
+            is_well && state.reader == Reader::Running
+        };
+        if !is_reading {
+            self.describe_until(deadline).await?;
+        }
+        self.follow(&mut self.state.lock());
+        // Kafka cannot refuse a read that the buffer serves.
+        if self.identity.user.is_some() {
+            let admin = Admin {
+                kafka: &self.shared.kafka,
+                identity: self.identity.clone(),
+                deadline,
+            };
+            let topics = std::slice::from_ref(&self.topic);
+            let checked = Box::pin(admin.require_topic_acl(topics, AclOperation::Read)).await;
+            if let Err(refusal @ KafkaError::AccessDenied(_)) = checked {
+                return Err(refusal);
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`describe`](Self::describe), for a request with a deadline.
+    pub(crate) async fn describe_until(
+        self: &Arc<Self>,
+        deadline: Deadline,
+    ) -> Result<Description, KafkaError> {
+        let described = timeout_at(deadline.instant(), Box::pin(self.describe())).await;
+        described.unwrap_or(Err(KafkaError::KafkaTimeout))
     }
 
     fn start_reader(self: &Arc<Self>, state: &mut FeedState) {
@@ -301,7 +341,6 @@ impl Feed {
 
     /// Keeps the feed up to date, until it has no clients.
     async fn watch(self: Arc<Self>) {
-        let mut used_at = Instant::now();
         let mut described_at = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -316,9 +355,10 @@ impl Feed {
             {
                 // No client can find the feed meanwhile.
                 let mut feeds = self.shared.feeds.lock();
+                let mut state = self.state.lock();
                 if Arc::strong_count(&self) > 1 {
-                    used_at = Instant::now();
-                } else if !has_reader || used_at.elapsed() > LINGER {
+                    state.used_at = Some(Instant::now());
+                } else if !has_reader || state.used_at.is_none_or(|at| at.elapsed() > LINGER) {
                     feeds.retain(|feed| feed.as_ptr() != Arc::as_ptr(&self));
                     return self.shared.catch_up.close_readers_of(&self.topic);
                 }

@@ -9,7 +9,7 @@
 //!
 //!   record.rs  a record, and its JSON in each format     cursor.rs  the text of a position
 //!   convert.rs filters and encodes records, within limits line.rs    keeps JSON on one line
-//!   page.rs    reads a page instead, with the same start and cursor
+//!   page.rs    reads a page instead, with the same start and cursor, and can wait for it
 //! ```
 //! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
 //! capacity, so nothing is queued for it, and nobody waits for it.

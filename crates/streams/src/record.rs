@@ -13,14 +13,23 @@ use sluice_types::{OwnedRecord, RecordRef};
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
 const OVERHEAD_BYTES: u64 = 320;
 
-/// The hash of all keys with a schema. A filter compares their JSON, which the index does not know.
-const SCHEMA_KEY_HASH: u64 = 0;
+/// The most headers of a record that the index has, and the memory of each there.
+const MAX_INDEXED_HEADERS: usize = 64;
+const INDEXED_HEADER_BYTES: u64 = 32;
+
+/// The term of all keys with a schema. A filter compares their JSON, which the index does not know.
+pub(crate) const SCHEMA_KEY: Term = 0;
+/// The term of all records with more headers than the index has.
+pub(crate) const MANY_HEADERS: Term = 1;
+
+/// The hash of a key or of a header, for the index. Equal hashes cost only time: the filter decides.
+pub(crate) type Term = u64;
 
 pub(crate) type Encoding = (MessageFormat, HeadersFormat);
 
 pub(crate) struct Record {
     pub(crate) partition: usize,
-    pub(crate) content: OwnedRecord,
+    pub(crate) content: Arc<OwnedRecord>,
     /// The memory without the JSON, in bytes.
     pub(crate) size: u64,
     json: Mutex<JsonCache>,
@@ -40,10 +49,11 @@ struct JsonCache {
 
 impl Record {
     pub(crate) fn copy(record: &RecordRef<'_>) -> Arc<Self> {
+        let indexed_headers = record.headers.len().min(MAX_INDEXED_HEADERS) as u64;
         Arc::new(Self {
             partition: record.partition as usize,
-            content: OwnedRecord::copy(record),
-            size: record.memory_size() + OVERHEAD_BYTES,
+            content: Arc::new(OwnedRecord::copy(record)),
+            size: record.memory_size() + OVERHEAD_BYTES + indexed_headers * INDEXED_HEADER_BYTES,
             json: Mutex::default(),
             pooled: Mutex::default(),
         })
@@ -53,14 +63,20 @@ impl Record {
         self.content.offset.get()
     }
 
-    /// Hashes the key for the index. Two keys with the same hash cost only time: the filter decides.
-    pub(crate) fn key_hash(&self) -> Option<u64> {
-        let key = self.content.key.as_deref()?;
-        Some(if is_plain_key(key, &self.content.headers) {
-            hash_text(&filtered_key(key))
-        } else {
-            SCHEMA_KEY_HASH
-        })
+    /// Returns the terms under which the index has the record.
+    pub(crate) fn terms(&self) -> impl Iterator<Item = Term> {
+        let headers = &self.content.headers;
+        let key = self.content.key.as_deref().map(|key| {
+            if is_plain_key(key, headers) {
+                key_term(&filtered_key(key))
+            } else {
+                SCHEMA_KEY
+            }
+        });
+        let indexed = headers.iter().take(MAX_INDEXED_HEADERS);
+        let indexed = indexed.filter_map(|header| Some(header_term(header.name, header.value?)));
+        let others = (headers.len() > MAX_INDEXED_HEADERS).then_some(MANY_HEADERS);
+        key.into_iter().chain(indexed).chain(others)
     }
 
     pub(crate) fn borrow<'a>(&'a self, topic: &'a str) -> RecordRef<'a> {
@@ -124,13 +140,12 @@ impl Record {
     }
 }
 
-/// Returns the hashes under which the index has the records that may match one of these keys.
-pub(crate) fn filter_hashes<'a>(keys: impl IntoIterator<Item = &'a str>) -> Vec<u64> {
-    let hashes = keys.into_iter().map(|key| hash_text(key.as_bytes()));
-    hashes.chain([SCHEMA_KEY_HASH]).collect()
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+pub(crate) fn key_term(key: &[u8]) -> Term {
+    HASHER.hash_one(key)
 }
 
-fn hash_text(text: &[u8]) -> u64 {
-    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    HASHER.hash_one(text)
+pub(crate) fn header_term(name: &[u8], value: &[u8]) -> Term {
+    HASHER.hash_one((name, value))
 }

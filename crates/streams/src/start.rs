@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter, SchemaRights};
-use sluice_kafka::{Error as KafkaError, TailBody, TailWriter, TopicLog};
+use sluice_formats::{HeadersFormat, MessageFormat, SchemaRights};
+use sluice_kafka::{Error as KafkaError, Found, Search, TimeRange, TopicLog};
 use sluice_runtime::Deadline;
 use sluice_types::{
-    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordRef, Timestamp,
+    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, Timestamp, TopicName,
     TopicPartition,
 };
 
@@ -23,7 +22,7 @@ pub enum Start {
     Beginning,
     /// At the first record of each partition with this timestamp or a later one.
     Time(Timestamp),
-    /// With the newest records that match, as [`sluice_kafka::TopicTail`] selects them.
+    /// With the newest records that match, as [`TopicStreams::find_newest`] finds them.
     Last(NonZeroUsize),
     After(Cursor),
 }
@@ -45,6 +44,26 @@ pub struct StreamSpec {
     pub principal: Option<PrincipalName>,
 }
 
+impl StreamSpec {
+    pub(crate) fn search(
+        &self,
+        topic: &TopicName,
+        max_records: NonZeroUsize,
+        deadline: Deadline,
+    ) -> Search {
+        Search {
+            topic: topic.clone(),
+            max_records,
+            times: TimeRange::default(),
+            filter: Arc::clone(&self.filter),
+            format: self.format,
+            schema_rights: self.schema_rights.clone(),
+            principal: self.principal.clone(),
+            deadline,
+        }
+    }
+}
+
 impl TopicStreams {
     /// Opens a stream. It has all records that are written after this returns.
     ///
@@ -52,9 +71,7 @@ impl TopicStreams {
     /// [`Error::TooManyTopics`], [`Error::TooManyPartitions`], and Kafka's: for example a topic, a
     /// partition or an offset that does not exist.
     pub async fn open(&self, spec: StreamSpec, deadline: Deadline) -> Result<TopicStream, Error> {
-        if spec.format.needs_schemas() && !self.0.kafka.has_schema_registry() {
-            return Err(KafkaError::SchemaRegistryNotConfigured.into());
-        }
+        self.check_format(spec.format)?;
         let mut feeds = Vec::new();
         let mut positions = Vec::new();
         for (index, topic) in spec.selection.topics.iter().enumerate() {
@@ -73,11 +90,60 @@ impl TopicStreams {
         Ok(TopicStream::new(spec, cursor, feeds))
     }
 
+    /// Returns a cursor that all records follow that are written after this returns. It can be a little
+    /// before the end of the log. Kafka is not asked while the node reads the topics anyway.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open).
+    pub async fn end_cursor(&self, spec: &StreamSpec, deadline: Deadline) -> Result<Cursor, Error> {
+        self.check_format(spec.format)?;
+        let mut positions = Vec::new();
+        for topic in &spec.selection.topics {
+            let feed = self.feed(topic, &spec.identity, spec.principal.as_ref())?;
+            feed.start(deadline).await?;
+            let state = feed.state.lock();
+            let ends = state.buffer.ends().enumerate();
+            let offsets =
+                ends.map(|(number, end)| if spec.selection.has(number) { end } else { 0 });
+            positions.push(Position {
+                topic_id: state.log.as_deref().map_or(0, topic_id),
+                offsets: offsets.collect(),
+            });
+        }
+        let cursor = Cursor::new(&spec.selection, positions);
+        if cursor.text_len() > Cursor::MAX_BYTES {
+            return Err(Error::TooManyPartitions);
+        }
+        Ok(cursor)
+    }
+
+    /// Finds the newest records of a topic, as `identity`.
+    ///
+    /// # Errors
+    /// Those of [`sluice_kafka::TopicReader::find_newest`].
+    pub async fn find_newest(
+        &self,
+        search: &Search,
+        identity: &KafkaIdentity,
+    ) -> Result<Found, KafkaError> {
+        self.check_format(search.format)?;
+        let log = TopicLog::describe(&self.0.kafka, &search.topic, identity, search.deadline);
+        let log = Arc::new(log.await?);
+        self.0.reader.find_newest(search, log).await
+    }
+
+    fn check_format(&self, format: MessageFormat) -> Result<(), KafkaError> {
+        if format.needs_schemas() && !self.0.kafka.has_schema_registry() {
+            return Err(KafkaError::SchemaRegistryNotConfigured);
+        }
+        Ok(())
+    }
+
     pub(crate) async fn position(
         &self,
         spec: &StreamSpec,
         index: usize,
-        log: &TopicLog,
+        log: &Arc<TopicLog>,
         deadline: Deadline,
     ) -> Result<Position, KafkaError> {
         let ends = || log.offsets.iter().map(|offsets| offsets.end).collect();
@@ -87,19 +153,15 @@ impl TopicStreams {
             Start::Beginning => log.offsets.iter().map(|offsets| offsets.start).collect(),
             Start::Time(time) => log.offsets_at(*time, deadline).await?,
             Start::Last(count) => {
-                let starts = Arc::new(Mutex::new(ends()));
-                let finder = StartFinder {
-                    format: spec.format,
-                    filter: Arc::clone(&spec.filter),
-                    schema_rights: spec.schema_rights.clone(),
-                    starts: starts.clone(),
-                };
-                let topic = log.topic.clone();
-                let principal = spec.principal.as_ref();
-                let tail = &self.0.tail;
-                (tail.read_newest(topic, &spec.identity, principal, *count, finder, deadline))
-                    .await?;
-                starts.lock().clone()
+                let search = spec.search(&log.topic, *count, deadline);
+                let found = self.0.reader.find_newest(&search, Arc::clone(log)).await?;
+                let mut offsets: Vec<i64> = ends();
+                for (partition, first) in found.offsets() {
+                    if let Some(offset) = offsets.get_mut(partition as usize) {
+                        *offset = first.min(*offset);
+                    }
+                }
+                offsets
             }
         };
         let named = spec.selection.partitions.iter().flatten();
@@ -156,36 +218,4 @@ fn name(log: &TopicLog, partition: usize) -> Option<TopicPartition> {
         topic: log.topic.clone(),
         partition: Partition::new(partition.try_into().ok()?).ok()?,
     })
-}
-
-/// A search that moves the offset of each partition back to the oldest of the newest records.
-struct StartFinder {
-    format: MessageFormat,
-    filter: Arc<ReadFilter>,
-    schema_rights: SchemaRights,
-    starts: Arc<Mutex<Vec<i64>>>,
-}
-
-impl TailWriter for StartFinder {
-    fn format(&self) -> MessageFormat {
-        self.format
-    }
-
-    fn schema_rights(&self) -> SchemaRights {
-        self.schema_rights.clone()
-    }
-
-    fn filter(&self) -> ReadFilter {
-        (*self.filter).clone()
-    }
-
-    fn write(&self, records: &[RecordRef<'_>], _: PayloadWriter<'_>, _: u64) -> TailBody {
-        let mut starts = self.starts.lock();
-        for record in records {
-            if let Some(start) = starts.get_mut(record.partition as usize) {
-                *start = record.offset.get().min(*start);
-            }
-        }
-        TailBody::default()
-    }
 }

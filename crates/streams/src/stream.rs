@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId};
-use sluice_kafka::Error as KafkaError;
+use sluice_kafka::{Error as KafkaError, REFUSED_DELAY};
 use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_runtime::{Deadline, HeldBytes, ResponseBudget, WaitingShare};
 use sluice_types::TopicName;
@@ -15,11 +15,10 @@ use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::buffer::{Batch, Subscriber};
+use crate::buffer::{Batch, PullSize, Subscriber};
 use crate::convert::{MIN_STEP_BYTES, STEP_BYTES, Step, StepSize};
 use crate::cursor::Cursor;
 use crate::feed::{Description, Feed};
-use crate::record::filter_hashes;
 use crate::start::topic_id;
 use crate::{Error, StreamSpec};
 
@@ -29,8 +28,6 @@ const POSITION_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_UNCOUNTED_BYTES: u64 = 2 * STEP_BYTES;
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before a position that Kafka has refused is checked.
-const REFUSED_DELAY: Duration = Duration::from_millis(200);
 
 /// After so many reads in a row without progress, about a minute, a stream ends. One is not enough:
 /// librdkafka drops aborted records without an event.
@@ -157,17 +154,17 @@ impl TopicStream {
         stream.notify(Notice::Position);
         for (index, (feed, description)) in feeds.into_iter().enumerate() {
             let spec = &stream.spec;
-            let keys = spec.filter.exact_keys(feed.topic.as_str());
+            let mut state = feed.state.lock();
             let subscriber = Subscriber {
                 id: feed.shared.new_id(),
-                keys: keys.map(filter_hashes),
+                terms: state.buffer.terms_for(&spec.filter, feed.topic.as_str()),
                 wake: Arc::clone(&stream.wake),
             };
             if !spec.stops_at_end {
-                let mut state = feed.state.lock();
                 feed.follow(&mut state);
                 state.buffer.subscribe(&subscriber);
             }
+            drop(state);
             stream.topics.push(Follower {
                 feed,
                 subscriber,
@@ -303,9 +300,12 @@ impl TopicStream {
             });
         }
         let positions = self.positions(self.first_partition);
-        let capacity = self.step_size().max_bytes;
+        let size = PullSize {
+            total: self.step_size().max_bytes,
+            each: u64::MAX,
+        };
         Ok(
-            match state.buffer.pull(&topic.subscriber, positions, capacity) {
+            match state.buffer.pull(&topic.subscriber, positions, size) {
                 None => Available::InKafka(checked.clone(), state.buffer.ends().collect()),
                 Some(batch) if batch.ends.is_empty() => Available::Nothing,
                 Some(batch) => {
@@ -501,7 +501,11 @@ impl TopicStream {
     }
 
     fn response_share(&self) -> WaitingShare {
-        let budget = self.topics[self.current].feed.shared.tail.response_budget();
+        let budget = self.topics[self.current]
+            .feed
+            .shared
+            .reader
+            .response_budget();
         budget.waiting_share(self.spec.principal.as_ref())
     }
 

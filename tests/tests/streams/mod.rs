@@ -5,14 +5,18 @@
 //! changes.rs   retention, new partitions, a topic that is created again, a Kafka that is away
 //! sharing.rs   one reader for all, slow clients, limits, rights
 //! pages.rs     `GET /api/topics/{topic}/records`, which has the same cursors
+//! waiting.rs   pages with `timeout_ms`
+//! costs.rs     what pages and `GET /messages` ask of Kafka
 //! oracle.rs    hundreds of clients while nodes are killed, frozen and drained
 //! ```
 
 mod changes;
+mod costs;
 mod oracle;
 mod pages;
 mod reading;
 mod sharing;
+mod waiting;
 
 use std::time::Duration;
 

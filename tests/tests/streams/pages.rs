@@ -7,22 +7,22 @@ use sluice_tests::{ApiClient, ApiResponse, ApiResult, TestNode, TestTopic, event
 
 use super::{DEADLINE, export, number};
 
-async fn get(client: &ApiClient, topic: &str, query: &str) -> ApiResult {
+pub(super) async fn get(client: &ApiClient, topic: &str, query: &str) -> ApiResult {
     let path = format!("/api/topics/{topic}/records?{query}");
     client.call(Method::GET, &path, ()).await
 }
 
-async fn page(topic: &TestTopic, query: &str) -> ApiResponse {
+pub(super) async fn page(topic: &TestTopic, query: &str) -> ApiResponse {
     get(topic.client(), topic.name(), query).await.expect(200)
 }
 
-fn numbers(page: &ApiResponse, field: &str) -> Vec<i64> {
+pub(super) fn numbers(page: &ApiResponse, field: &str) -> Vec<i64> {
     let records = page.records().iter();
     records.map(|it| it[field].as_i64().unwrap()).collect()
 }
 
 /// Returns a field of the records of all pages.
-async fn read_all(topic: &TestTopic, query: &str, field: &str) -> Vec<i64> {
+pub(super) async fn read_all(topic: &TestTopic, query: &str, field: &str) -> Vec<i64> {
     let mut last = page(topic, query).await;
     let mut all = numbers(&last, field);
     while last["has_more"] == true {
@@ -119,6 +119,33 @@ async fn pages_select_by_offset_time_and_filter_and_a_stream_continues_them() {
 }
 
 #[tokio::test]
+async fn pages_until_a_time_have_the_records_that_follow_many_later_ones() {
+    let topic = TestTopic::create(1).await;
+    let times = (1..=10).chain(1_000..3_500).chain(11..=20);
+    let records = times.map(|time| number(0, time).timestamp(time));
+    topic.produce(records).await;
+    let found = read_all(&topic, "until=100", "value").await;
+    assert_eq!(found, Vec::from_iter(1..=20));
+}
+
+#[tokio::test]
+async fn a_record_with_an_old_timestamp_does_not_hide_the_new_one_before_it() {
+    let topic = TestTopic::create(2).await;
+    let record = |partition, time: i64| number(partition, time).timestamp(time);
+    topic.produce((100..120).map(|time| record(0, time))).await;
+    topic.produce([record(1, 200), record(1, 1)]).await;
+
+    let path = format!("/messages/{}?max_records=5", topic.name());
+    let newest = topic.client().call(Method::GET, &path, ()).await;
+    let newest = newest.expect(200);
+    let messages = newest.json.as_array().unwrap().iter();
+    let values = Vec::from_iter(messages.map(|it| it["value"].as_i64().unwrap()));
+    assert_eq!(values, [117, 118, 119, 200, 1]);
+    let last = export(topic.client(), topic.name(), "last=5").await;
+    assert_eq!(last, [1, 117, 118, 119, 200]);
+}
+
+#[tokio::test]
 async fn large_records_make_pages_shorter_and_none_is_lost() {
     let topic = TestTopic::create(2).await;
     // In JSON, these bytes are six times as long.
@@ -178,6 +205,8 @@ async fn bad_input_for_a_page_is_refused() {
         ("from=5&until=4", "until"),
         ("partition=0&partition=1", "partition"),
         ("max_records=10001", "max_records"),
+        ("timeout_ms=300001", "timeout_ms"),
+        ("timeout_ms=-1", "timeout_ms"),
     ] {
         let refused = get(topic.client(), topic.name(), query).await;
         let refused = refused.expect_problem(422, "invalid_field");

@@ -1,20 +1,22 @@
 //! Handles `GET /messages/{topic}`, which returns the newest messages of a topic.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use sluice_formats::MessageFormat;
+use sluice_kafka::{Search, TimeRange};
 
 use super::ApiMessage;
-use super::response_writer::MessagesWriter;
+use super::response_writer::write_listed;
 use crate::prelude::*;
 
 operation! {
     /// Returns the newest messages of all partitions, the oldest of them first.
     ///
-    /// The request joins no group and changes nothing. Messages are selected from the ends of all
-    /// partitions backwards, at each step the one with the latest timestamp. Messages of open or
-    /// aborted transactions are left out. If the response would have more than 16 MiB, it has fewer
-    /// messages, but at least one.
+    /// The request joins no group and changes nothing. Messages are ordered by their timestamps, but
+    /// those of one partition by their offsets: one with an earlier timestamp counts as new as the one
+    /// before it. Messages of open or aborted transactions are left out. If the response would have
+    /// more than 16 MiB, it has fewer messages, but at least one.
     ///
     /// With a filter, the response has the newest messages that match. The search ends after 5 s.
     /// If it has not reached the beginning of the topic then, the response has `x-partial-search:
@@ -101,21 +103,18 @@ impl Input for NewestMessages {
 }
 
 async fn messages(request: &RequestContext, input: NewestMessages) -> Result<Reply, Problem> {
-    let deadline = request.times().work_deadline;
-    let topic_tail = request.topic_tail(&input.topic, &input.filter)?;
+    let streams = request.topic_streams(&input.required_rights())?;
     let identity = request.caller().kafka_identity();
-    let principal = request.caller().sharing_principal();
-    let reading = topic_tail.read_newest(
-        input.topic,
-        &identity,
-        principal,
-        input.max_records,
-        MessagesWriter {
-            format: input.format,
-            filter: input.filter,
-            schema_rights: request.schema_rights(),
-        },
-        deadline,
-    );
-    Ok(Reply::from_tail_records(reading.await?))
+    let search = Search {
+        topic: input.topic,
+        max_records: input.max_records,
+        times: TimeRange::default(),
+        filter: Arc::new(input.filter),
+        format: input.format,
+        schema_rights: request.schema_rights(),
+        principal: request.caller().sharing_principal().cloned(),
+        deadline: request.times().work_deadline,
+    };
+    let mut found = streams.find_newest(&search, &identity).await?;
+    Ok(Reply::from_tail_records(found.write(write_listed).await?))
 }

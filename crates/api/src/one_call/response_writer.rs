@@ -4,12 +4,10 @@ use std::io::Write;
 
 use sluice_actors::{ResponseSummary, ResponseWriter};
 use sluice_formats::{
-    MessageFormat, PayloadWriter, SchemaRights, write_headers_object, write_integer,
-    write_position, write_string,
+    MessageFormat, PayloadWriter, write_headers_object, write_integer, write_position, write_string,
 };
-use sluice_kafka::{TailBody, TailWriter};
 use sluice_runtime::work;
-use sluice_types::{ReadFilter, RecordRef, SessionSpec, Timestamp};
+use sluice_types::{RecordRef, SessionSpec, Timestamp};
 
 use crate::gaps::write_gaps;
 
@@ -54,51 +52,12 @@ impl ResponseWriter for ConsumeWriter {
     }
 }
 
-/// A writer of a JSON array of messages.
-pub(super) struct MessagesWriter {
-    pub(super) format: MessageFormat,
-    pub(super) filter: ReadFilter,
-    pub(super) schema_rights: SchemaRights,
-}
-
-impl TailWriter for MessagesWriter {
-    fn format(&self) -> MessageFormat {
-        self.format
-    }
-
-    fn schema_rights(&self) -> SchemaRights {
-        self.schema_rights.clone()
-    }
-
-    fn filter(&self) -> ReadFilter {
-        self.filter.clone()
-    }
-
-    fn write(
-        &self,
-        records: &[RecordRef<'_>],
-        payloads: PayloadWriter<'_>,
-        max_bytes: u64,
-    ) -> TailBody {
-        let mut messages = Vec::new();
-        let mut length = 0;
-        for record in records.iter().rev() {
-            let mut message = Vec::new();
-            write_message(&mut message, record, payloads);
-            // Plain text has not reported by how much its escapes make it longer.
-            let _ = work::temporary(|| work::allocate(message.len()));
-            length += message.len() as u64;
-            if length > max_bytes && !messages.is_empty() {
-                break;
-            }
-            messages.push(message);
-        }
-        messages.reverse();
-        TailBody {
-            bytes: [b"[".as_slice(), &messages.join(&b','), b"]"].concat(),
-            record_count: messages.len(),
-        }
-    }
+/// Writes a message of `GET /messages/{topic}`.
+pub(super) fn write_listed(out: &mut Vec<u8>, record: &RecordRef<'_>, payloads: PayloadWriter<'_>) {
+    let start = out.len();
+    write_message(out, record, payloads);
+    // Plain text has not reported by how much its escapes make it longer.
+    let _ = work::temporary(|| work::allocate(out.len() - start));
 }
 
 fn write_message(out: &mut Vec<u8>, record: &RecordRef<'_>, payloads: PayloadWriter<'_>) {

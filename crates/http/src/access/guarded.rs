@@ -4,10 +4,10 @@ use sluice_access::usage::RecordCounts;
 use sluice_access_rules::RequiredRights;
 use sluice_formats::Serializer;
 use sluice_kafka::admin::Admin;
-use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, RefusedRecords, TopicTail};
+use sluice_kafka::{Delivery, Error, ProduceRequest, Producers, RefusedRecords};
 use sluice_runtime::{Deadline, Reservation};
 use sluice_streams::TopicStreams;
-use sluice_types::{GroupId, ReadFilter, TopicName};
+use sluice_types::{GroupId, TopicName};
 
 use crate::request::context::RequestContext;
 use sluice_calls::problem::Problem;
@@ -104,21 +104,7 @@ impl RequestContext {
         self.state().guarded.is_reserved_group(group)
     }
 
-    /// Returns the reader of the newest records, to read this topic under this filter.
-    ///
-    /// # Errors
-    /// Like [`producers`](Self::producers), if the caller may not read it.
-    pub fn topic_tail(
-        &self,
-        topic: &TopicName,
-        filter: &ReadFilter,
-    ) -> Result<&TopicTail, Problem> {
-        let required = RequiredRights::reading([topic], filter);
-        let allowed = self.state().guarded.topic_tail(self.caller(), &required);
-        allowed.ok_or_else(topic_left_out)
-    }
-
-    /// Returns what opens streams, to read with these rights.
+    /// Returns what reads topics without a session, to read with these rights.
     ///
     /// # Errors
     /// Like [`producers`](Self::producers), if the caller does not have them.
@@ -175,11 +161,13 @@ mod tests {
     #[actix_web::test]
     async fn a_handler_reaches_only_topics_that_the_caller_may_use() {
         let request = request_of("read = [\"orders\"]\nwrite = [\"invoices\"]");
-        let all = ReadFilter::default();
+        let all = sluice_types::ReadFilter::default();
         let [orders, invoices] = ["orders", "invoices"].map(|topic| topic.parse().unwrap());
-        assert!(request.topic_tail(&orders, &all).is_ok() && request.producers(&invoices).is_ok());
-        assert!(
-            request.topic_tail(&invoices, &all).is_err() && request.producers(&orders).is_err()
-        );
+        let may_read = |topic: &TopicName| {
+            let required = RequiredRights::reading([topic], &all);
+            request.topic_streams(&required).is_ok()
+        };
+        assert!(may_read(&orders) && request.producers(&invoices).is_ok());
+        assert!(!may_read(&invoices) && request.producers(&orders).is_err());
     }
 }

@@ -14,6 +14,7 @@
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -246,7 +247,10 @@ impl RequestPermit {
     }
 
     /// Keeps the permit until the connection has taken the response.
-    pub(crate) fn keep_for(self, response: HttpResponse<BoxBody>) -> HttpResponse<BoxBody> {
+    pub(crate) fn keep_for(
+        self: Rc<Self>,
+        response: HttpResponse<BoxBody>,
+    ) -> HttpResponse<BoxBody> {
         response.map_body(|_, body| {
             BoxBody::new(BodyWithPermit {
                 body,
@@ -304,7 +308,7 @@ impl Drop for RequestPermit {
 
 struct BodyWithPermit {
     body: BoxBody,
-    _permit: RequestPermit,
+    _permit: Rc<RequestPermit>,
 }
 
 impl MessageBody for BodyWithPermit {

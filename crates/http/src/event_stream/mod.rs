@@ -4,6 +4,7 @@
 //!   events.rs  the bytes of events
 //!   body.rs    sends them, keeps an idle connection alive, and ends behind a whole event
 //!   list.rs    who has which streams open
+//!   waiting.rs a request with one response, which waits within the limits of streams
 //! ```
 //! `EventSource` gives up for good on any status but 200. So an error that is worth a retry is sent
 //! as a stream with the one event `problem`.
@@ -11,6 +12,7 @@
 mod body;
 mod events;
 mod list;
+mod waiting;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,7 +57,7 @@ pub const STREAM_ERRORS: &[Code] = &[Code::TooManyStreams, Code::NodeExcluded, C
 
 #[derive(Clone, Debug, MetricStorage)]
 struct Metrics {
-    /// Open streams of topics and of sessions
+    /// Open streams of topics and of sessions, and waiting pages
     #[metric(name = "sluice_streams_open")]
     open: IntGauge,
     /// Maximum number of open streams

@@ -182,7 +182,7 @@ impl Reply {
         self
     }
 
-    /// Creates the response with the newest records of a topic.
+    /// Creates the response with the records that a search has found.
     pub fn from_tail_records(listing: TailRecords) -> Self {
         let reply = Self {
             ack: Some(ReplyAck::NoAck(listing.held)),

@@ -4,6 +4,7 @@
 use std::cell::OnceCell;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use actix_http::{HttpMessage, Request};
@@ -25,6 +26,7 @@ use tracing::Span;
 
 use crate::api_definition::Dialect;
 use crate::connection::SendState;
+use crate::connection::usage::RequestPermit;
 use crate::input::body::{DecodedBody, check_content_type, json_text, read_body_reserving};
 use crate::input::charset::Charset;
 use crate::input::decompress::BodyCodec;
@@ -65,6 +67,7 @@ pub struct RequestContext {
     consumer_id: OnceCell<ConsumerId>,
     pub(crate) gate: Gate,
     pub(crate) connection: Option<SendState>,
+    pub(crate) permit: Option<Rc<RequestPermit>>,
 }
 
 impl RequestContext {
@@ -96,6 +99,7 @@ impl RequestContext {
             consumer_id: OnceCell::new(),
             gate: Gate::new(route.when_busy),
             connection: None,
+            permit: None,
         }
     }
 

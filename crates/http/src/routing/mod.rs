@@ -15,5 +15,7 @@ mod admission;
 mod dispatch;
 mod owner_calls;
 
+/// Serves a request whose handler can [wait like a stream](crate::request::context::RequestContext::wait_like_stream).
+pub use dispatch::serve_write as serve_waiting;
 pub use dispatch::{Input, NoParameters, parse, serve_here, serve_write};
 pub use owner_calls::serve_routed;

@@ -66,7 +66,7 @@ pub use partition_lists::CHUNK_LEN;
 pub(crate) use partition_lists::{ask_in_chunks, offset_list, partition_list};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;
-pub(crate) use reader::{OffsetRange, POLL_TIMEOUT, PartitionReader, ReadEvent};
+pub(crate) use reader::{POLL_TIMEOUT, PartitionReader, ReadEvent};
 pub(crate) use refusals::ClientUser;
 pub use refusals::{Denial, NeededAcl, NeededResource};
 pub use topic_ids::TopicIdCache;

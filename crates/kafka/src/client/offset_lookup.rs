@@ -71,6 +71,17 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
         Ok(resolved)
     }
 
+    /// Returns the offset of the first record at or after each time, if there is one. Partitions that
+    /// have no leader now are left out.
+    pub(crate) fn first_at(
+        &self,
+        times: impl Iterator<Item = (TopicPartition, Timestamp)>,
+        wait: Duration,
+    ) -> Result<PartitionMap<Option<Offset>>, Error> {
+        let requests = times.map(|(at, time)| (at, RawOffset::Offset(time.as_millis().max(0))));
+        self.list_offsets(requests.collect(), wait)
+    }
+
     /// Returns the bounds of the partitions' logs. Partitions that have no leader now are left out.
     pub(crate) fn bounds(
         &self,

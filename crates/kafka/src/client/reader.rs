@@ -1,14 +1,13 @@
 //! Reads offset ranges of partitions without a consumer group. All functions *block*.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use rdkafka::client::ClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
-use sluice_runtime::{Deadline, Headroom};
-use sluice_types::{Offsets, Partition, RecordRef, TopicId, TopicName, TopicPartition};
+use sluice_runtime::Headroom;
+use sluice_types::{Offsets, TopicId, TopicName, TopicPartition};
 
 use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
@@ -35,16 +34,6 @@ const READER_PROPERTIES: &[(&str, &str)] = &[
     // Records that retention has deleted meanwhile are skipped.
     ("auto.offset.reset", "earliest"),
 ];
-
-/// The range of offsets to read from a partition.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OffsetRange {
-    pub partition: Partition,
-    /// The first offset.
-    pub from: i64,
-    /// The offset after the last one.
-    pub until: i64,
-}
 
 /// A reader of offset ranges of one topic at a time, with a Kafka consumer. When it is dropped, the
 /// closer's threads close it.
@@ -114,16 +103,21 @@ impl PartitionReader {
         topic: &TopicName,
         positions: impl Iterator<Item = (i32, i64)>,
     ) -> Result<(), Error> {
-        let mut list = TopicPartitionList::new();
-        for (partition, offset) in positions {
-            add_offset(
-                &mut list,
-                topic.as_str(),
-                partition,
-                RawOffset::Offset(offset),
-            )?;
+        self.assign_list(&position_list(topic, positions)?)
+    }
+
+    /// Also reads these partitions from these offsets. They must not be assigned yet.
+    pub(crate) fn assign_further(
+        &self,
+        topic: &TopicName,
+        positions: &[(i32, i64)],
+    ) -> Result<(), Error> {
+        if !positions.is_empty() {
+            let consumer = &self.parts.consumer;
+            consumer.incremental_assign(&position_list(topic, positions.iter().copied())?)?;
+            request_missing_metadata(consumer.client());
         }
-        self.assign_list(&list)
+        Ok(())
     }
 
     /// As [`assign`](Self::assign), for several topics.
@@ -191,68 +185,20 @@ impl PartitionReader {
             }
         })
     }
+}
 
-    /// Reads these offset ranges and calls `each` for every record, with the index of its range.
-    /// Records of one range come in order, and offsets without a record are skipped. If `is_wanted`
-    /// returns false, the function returns early.
-    ///
-    /// # Errors
-    /// [`Error::TopicNotFound`], [`Error::AccessDenied`], [`Error::PartitionUnavailable`];
-    /// [`Error::KafkaTimeout`] at the deadline.
-    pub(crate) fn read(
-        &mut self,
-        topic: &TopicName,
-        ranges: &[OffsetRange],
-        deadline: Deadline,
-        is_wanted: impl Fn() -> bool,
-        mut each: impl FnMut(usize, &RecordRef<'_>),
-    ) -> Result<(), Error> {
-        let starts = ranges.iter();
-        self.assign(
-            topic,
-            starts.map(|range| (range.partition.get(), range.from)),
+fn position_list(
+    topic: &TopicName,
+    positions: impl Iterator<Item = (i32, i64)>,
+) -> Result<TopicPartitionList, Error> {
+    let mut list = TopicPartitionList::new();
+    for (partition, offset) in positions {
+        add_offset(
+            &mut list,
+            topic.as_str(),
+            partition,
+            RawOffset::Offset(offset),
         )?;
-        let places = ranges.iter().enumerate();
-        let mut unread: HashMap<i32, usize> = places
-            .map(|(index, range)| (range.partition.get(), index))
-            .collect();
-        self.failures = FetchFailures::default();
-        while !unread.is_empty() && is_wanted() {
-            if deadline.remaining().is_zero() {
-                return Err(Error::KafkaTimeout);
-            }
-            let is_unread = |at: &TopicPartition| unread.contains_key(&at.partition.get());
-            self.failures.retain(is_unread);
-            if let Some(error) = self.failures.lasting_error() {
-                return Err(error);
-            }
-            match self.poll(POLL_TIMEOUT) {
-                Some(ReadEvent::Record(message)) => {
-                    let partition = message.partition();
-                    let offset = message.offset();
-                    let Some(index) = unread.get(&partition).copied() else {
-                        continue;
-                    };
-                    let range = ranges[index];
-                    if (range.from..range.until).contains(&offset)
-                        && let Some(record) = message.with_headers(&message.headers().collect())
-                    {
-                        each(index, &record);
-                    }
-                    if offset >= range.until - 1 {
-                        unread.remove(&partition);
-                    }
-                }
-                Some(ReadEvent::End(ended, _)) => drop(unread.remove(&ended.partition.get())),
-                Some(ReadEvent::TopicMissing(_)) => {
-                    return Err(Error::TopicNotFound(vec![topic.clone()]));
-                }
-                Some(ReadEvent::Denied(error)) => return Err(error),
-                // librdkafka recovers from other errors by itself, or the deadline passes.
-                _ => {}
-            }
-        }
-        // Records that are already fetched are dropped.
-        self.assign(topic, std::iter::empty())
     }
+    Ok(list)
 }

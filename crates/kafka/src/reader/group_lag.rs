@@ -5,14 +5,19 @@
 
 use std::ops::Range;
 
-use sluice_formats::SchemaRights;
 use sluice_types::{GroupId, Offset, Offsets, PartitionMap, PrincipalName, TopicName};
 
-use super::admission::{AdmittedRead, ReusableReader, TopicTail};
-use super::page::FORWARD_PROPERTIES;
+use super::admission::{AdmittedRead, Properties, ReusableReader, TopicReader};
 use crate::admin::Admin;
 use crate::client::{FetchFailures, POLL_TIMEOUT, ReadEvent, require_all};
 use crate::{AclOperation, Error};
+
+/// The properties of a consumer that needs only one record.
+const PROPERTIES: Properties = &[
+    ("auto.offset.reset", "error"),
+    ("fetch.message.max.bytes", "131072"),
+    ("fetch.queue.backoff.ms", "1"),
+];
 
 /// A group, and where it reads.
 pub struct LagRequest {
@@ -24,7 +29,7 @@ pub struct LagRequest {
     pub counts_uncommitted: bool,
 }
 
-impl TopicTail {
+impl TopicReader {
     /// Asks Kafka how many offsets follow those of a group, including those of open transactions. Returns 0
     /// if none of them can be a record for `read_committed`, which it sees only with the ACL `Read`.
     ///
@@ -69,12 +74,7 @@ impl TopicTail {
             return Ok(lag);
         }
         let (read, _waiting) = self
-            .admit(
-                &admin.identity,
-                principal,
-                SchemaRights::ALL,
-                admin.deadline,
-            )
+            .admit(&admin.identity, principal, admin.deadline)
             .await?;
         let has_record = self.run(move || find_record(&read, unread)).await?;
         Ok(if has_record { lag } else { 0 })
@@ -86,14 +86,12 @@ fn find_record(
     read: &AdmittedRead,
     mut unread: PartitionMap<Range<Offset>>,
 ) -> Result<(Option<ReusableReader>, bool), Error> {
-    let mut reusable = read.take_reader(FORWARD_PROPERTIES)?;
-    let reader = &mut reusable.reader;
+    let mut reusable = read.take_reader(PROPERTIES, None)?;
+    let reader = &mut reusable.reader.consumer;
     reader.failures = FetchFailures::default();
     reader.assign_all(&unread.map(|_, range| range.start))?;
     while !unread.is_empty() {
-        if read.deadline.remaining().is_zero() || !read.is_wanted() {
-            return Err(Error::KafkaTimeout);
-        }
+        read.check_wanted()?;
         reader.failures.lasting_error().map_or(Ok(()), Err)?;
         match reader.poll(POLL_TIMEOUT) {
             Some(ReadEvent::Record(_) | ReadEvent::OutOfRange | ReadEvent::TopicMissing(_)) => {

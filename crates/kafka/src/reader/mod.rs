@@ -2,36 +2,31 @@
 //!
 //! ```text
 //! topic_log.rs       describes the log of a topic, and reads it forwards
-//! admission.rs       the limits and the Kafka consumers that the next three share
-//! page.rs            reads a page of the earliest records
+//! search.rs          finds the earliest or the newest records, for pages, `/messages` and `last=`
+//!   selection.rs       orders records, and selects them (pure)
+//!   range_reader.rs    fetches them, and keeps them for the next search
+//!   response.rs        filters them, and writes them as JSON
 //! group_lag.rs       finds out whether a group has records left
-//! topic_tail.rs      asks Kafka where the logs end, and reads their ends
-//! partition_tail.rs  the records that were read from the end of one log
+//! admission.rs       the limits and the Kafka consumers that these two share
 //! record_reader.rs   reads and copies records for queues
 //! fetch_progress.rs  how far it has come in each partition of a fetch (pure)
-//! selection.rs       selects the newest records (pure)
-//! earliest.rs        selects the records of a page (pure)
 //! ```
-//!
-//! For the newest records, a few are read from the end of each log first. The reader goes further back only in
-//! partitions that may have more of the newest records. So the length of a log makes no difference.
 
 mod admission;
-mod earliest;
 mod fetch_progress;
 mod group_lag;
-mod page;
-mod partition_tail;
+mod range_reader;
 mod record_reader;
+mod response;
+mod search;
 mod selection;
 mod topic_log;
-mod topic_tail;
 
-pub use admission::{TailBody, TailRecords, TopicTail};
-pub use earliest::TimeRange;
+pub use admission::TopicReader;
 pub use fetch_progress::{Fetched, FetchedPartitions, WantedOffsets};
 pub use group_lag::LagRequest;
-pub use page::{PageRecords, PageRequest};
 pub use record_reader::{Followed, ReadPattern, Record, RecordReader};
+pub use response::{Found, TailRecords};
+pub use search::{REFUSED_DELAY, Search};
+pub use selection::{OffsetRanges, TimeRange};
 pub use topic_log::{LogEvent, LogReader, TopicLog};
-pub use topic_tail::TailWriter;

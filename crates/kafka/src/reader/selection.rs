@@ -1,245 +1,444 @@
-//! Selects the newest records of a topic.
+//! Selects the earliest or the newest records of several partitions. The result does not depend on the
+//! order in which the partitions arrive, so it is the same on every call. No I/O.
 //!
-//! It begins at the ends of all logs. The next record is always the one with the latest timestamp.
-//! In one partition, records are taken in the order of their offsets, even if their timestamps have
-//! another order. So no record is left out between two selected ones.
+//! Timestamps can be out of order, but a cursor has only one offset for each partition. So a record is
+//! ranked by the latest timestamp of its partition up to it, which keeps the order of the offsets.
 
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
-use super::partition_tail::PartitionTail;
+use sluice_types::{OwnedRecord, Timestamp};
 
-/// The selected newest records, or the partitions of which more records must be read.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum TailSelection {
-    /// These records are the newest, the oldest first. Each is given by the index of its partition
-    /// and its index there.
-    Complete(Vec<(usize, usize)>),
-    /// Older records of these partitions must be read first.
-    NeedsMore(Vec<usize>),
+/// A scan of a partition ends after this many records in a row that are too late. Kafka cannot say where
+/// the last earlier record is, and the selected ones must not wait for the rest of a long log.
+const MAX_LATE_RECORDS: u32 = 1_000;
+/// The memory of a record, and of each of its headers, besides their bytes.
+const OVERHEAD_BYTES: u64 = 200;
+const HEADER_OVERHEAD_BYTES: u64 = 16;
+
+/// A range of offsets for each of some partitions of a topic.
+pub type OffsetRanges = BTreeMap<i32, Range<i64>>;
+
+/// The timestamps of the records that can be selected.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TimeRange {
+    pub from: Option<Timestamp>,
+    /// The first time after the range.
+    pub until: Option<Timestamp>,
 }
 
-/// Selects the newest records: as many as both limits allow, but at least one. If timestamps are
-/// equal, the record of the later partition is the newer one.
-pub(super) fn select_newest(
-    tails: &[PartitionTail],
-    limit: usize,
-    max_bytes: u64,
-) -> TailSelection {
-    let unread: Vec<usize> = (0..tails.len())
-        .filter(|at| needs_more(&tails[*at]) && tails[*at].len() == 0)
-        .collect();
-    if !unread.is_empty() {
-        return TailSelection::NeedsMore(unread);
-    }
-    let mut left: Vec<usize> = tails.iter().map(PartitionTail::len).collect();
-    let time = |tail: usize, left: usize| tails[tail].record(left - 1).timestamp;
-    let mut next: BinaryHeap<(i64, usize)> = (0..tails.len())
-        .filter(|tail| left[*tail] > 0)
-        .map(|tail| (time(tail, left[tail]), tail))
-        .collect();
-    let mut chosen = Vec::new();
-    let mut bytes = 0;
-    let mut unread = Vec::new();
-    while chosen.len() < limit
-        && let Some((_, tail)) = next.pop()
-    {
-        let place = left[tail] - 1;
-        bytes += tails[tail].record(place).size();
-        if bytes > max_bytes && !chosen.is_empty() {
-            break;
-        }
-        chosen.push((tail, place));
-        left[tail] = place;
-        if place > 0 {
-            next.push((time(tail, place), tail));
-        } else if tails[tail].is_truncated() {
-            break;
-        } else if needs_more(&tails[tail]) && chosen.len() < limit {
-            // The next record of this partition is not known, so the next one of all is not known
-            // either. The loop goes on as if there were none: this finds the other partitions that
-            // must be read too.
-            unread.push(tail);
-        }
-    }
-    if !unread.is_empty() {
-        return TailSelection::NeedsMore(unread);
-    }
-    chosen.reverse();
-    TailSelection::Complete(chosen)
+/// Which records are kept if not all of them fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keep {
+    Earliest,
+    Newest,
 }
 
-fn needs_more(tail: &PartitionTail) -> bool {
-    !tail.is_complete() && !tail.is_truncated()
+/// The place of a record in the order of all partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    time: i64,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+}
+
+impl Rank {
+    /// Returns the earliest timestamp with which a record of this partition can follow this rank.
+    pub(super) fn next_time_in(self, partition: i32) -> Timestamp {
+        let loses_ties = partition < self.partition;
+        Timestamp::from_millis(self.time.saturating_add(loses_ties.into()))
+    }
+}
+
+/// A partition that is being read.
+#[derive(Clone)]
+struct Scan {
+    /// The latest timestamp in the range so far.
+    time: i64,
+    late_records: u32,
+    has_advanced: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Selection {
+    pub(super) keep: Keep,
+    times: TimeRange,
+    max_records: usize,
+    pub(super) max_bytes: u64,
+    /// For each partition, the offsets that are neither selected nor skipped.
+    rest: OffsetRanges,
+    /// The partitions that may have more records for the selection.
+    scans: BTreeMap<i32, Scan>,
+    /// How many records of each partition were added, including those that were dropped again.
+    added: BTreeMap<i32, usize>,
+    selected: BTreeMap<Rank, Arc<OwnedRecord>>,
+    pub(super) bytes: u64,
+    /// Of the records that did not fit, the one next to the selected ones.
+    dropped: Option<Rank>,
+}
+
+impl Selection {
+    /// One record is selected even if it has more than `max_bytes`.
+    pub(super) fn new(keep: Keep, times: TimeRange, max_records: usize, max_bytes: u64) -> Self {
+        Self {
+            keep,
+            times,
+            max_records,
+            max_bytes,
+            rest: BTreeMap::new(),
+            scans: BTreeMap::new(),
+            added: BTreeMap::new(),
+            selected: BTreeMap::new(),
+            bytes: 0,
+            dropped: None,
+        }
+    }
+
+    /// Begins to scan these offsets. They replace the selected records of their partitions.
+    pub(super) fn begin(&mut self, offsets: &OffsetRanges) {
+        let is_replaced = |partition: &i32| offsets.contains_key(partition);
+        self.added.retain(|number, _| !is_replaced(number));
+        self.selected.retain(|at, _| !is_replaced(&at.partition));
+        self.bytes = self.selected.values().map(|it| size(it)).sum();
+        self.rest.extend(offsets.clone());
+        for (partition, _) in offsets.iter().filter(|(_, range)| !range.is_empty()) {
+            let scan = Scan {
+                time: i64::MIN,
+                late_records: 0,
+                has_advanced: false,
+            };
+            self.scans.insert(*partition, scan);
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.scans.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.selected.is_empty()
+    }
+
+    /// Returns the offsets that must still be read.
+    pub(super) fn wanted(&self) -> OffsetRanges {
+        let partitions = self.scans.keys();
+        (partitions.map(|number| (*number, self.rest[number].clone()))).collect()
+    }
+
+    pub(super) fn wants(&self, partition: i32) -> bool {
+        self.scans.contains_key(&partition)
+    }
+
+    /// Returns the wanted partitions of which nothing has arrived.
+    pub(super) fn unread(&self) -> Vec<i32> {
+        let unread = self.scans.iter().filter(|(_, scan)| !scan.has_advanced);
+        unread.map(|(partition, _)| *partition).collect()
+    }
+
+    /// Returns whether this partition alone has had enough records for the selection.
+    pub(super) fn has_enough_of(&self, partition: i32) -> bool {
+        let added = self.added.get(&partition);
+        added.is_some_and(|added| *added >= self.max_records)
+    }
+
+    /// Takes the next record of a partition. If it has a rank, it must be [added](Self::add) unless the
+    /// filter refuses it.
+    pub(super) fn rank(&mut self, partition: i32, record: &OwnedRecord) -> Option<Rank> {
+        let offset = record.offset.get();
+        self.advance(partition, offset);
+        let scan = self.scans.get_mut(&partition)?;
+        if offset < self.rest[&partition].start {
+            return None;
+        }
+        let time = record.timestamp;
+        let is_early = self.times.from.is_some_and(|it| time < it.as_millis());
+        let is_late = self.times.until.is_some_and(|it| time >= it.as_millis());
+        scan.late_records = if is_late { scan.late_records + 1 } else { 0 };
+        if is_early || is_late {
+            let is_over = scan.late_records >= MAX_LATE_RECORDS;
+            self.advance(partition, offset + 1);
+            if is_over {
+                self.scans.remove(&partition);
+            }
+            return None;
+        }
+        scan.time = scan.time.max(time);
+        let rank = Rank {
+            time: scan.time,
+            partition,
+            offset,
+        };
+        if self.keep == Keep::Earliest && self.is_outside(rank) {
+            self.scans.remove(&partition);
+            return None;
+        }
+        self.advance(partition, offset + 1);
+        Some(rank)
+    }
+
+    pub(super) fn add(&mut self, rank: Rank, record: &Arc<OwnedRecord>) {
+        *self.added.entry(rank.partition).or_default() += 1;
+        if self.is_outside(rank) {
+            return;
+        }
+        self.bytes += size(record);
+        self.selected.insert(rank, Arc::clone(record));
+        while self.is_too_large() {
+            self.drop_outermost();
+        }
+    }
+
+    /// Notes that a partition has no further records before this offset.
+    pub(super) fn advance(&mut self, partition: i32, offset: i64) {
+        let (Some(scan), Some(rest)) = (
+            self.scans.get_mut(&partition),
+            self.rest.get_mut(&partition),
+        ) else {
+            return;
+        };
+        scan.has_advanced |= offset > rest.start;
+        rest.start = offset.clamp(rest.start, rest.end);
+        if rest.is_empty() {
+            self.scans.remove(&partition);
+        }
+    }
+
+    /// Returns the rank beyond which no record is selected any more, if there is one yet.
+    pub(super) fn boundary(&self) -> Option<Rank> {
+        if self.selected.len() >= self.max_records {
+            self.outermost()
+        } else {
+            self.dropped
+        }
+    }
+
+    /// Ends the scan of an unread partition if it can have no record for the selection. `first_later` is
+    /// the first offset in its log whose timestamp would follow the [boundary](Self::boundary).
+    pub(super) fn rule_out(&mut self, partition: i32, first_later: i64) {
+        let rest = &self.rest[&partition];
+        let has_none = match self.keep {
+            // Earlier records can follow one that is too late, and would not get its rank.
+            Keep::Earliest => first_later == rest.start && self.times.until.is_none(),
+            Keep::Newest => first_later >= rest.end,
+        };
+        if has_none {
+            self.scans.remove(&partition);
+        }
+    }
+
+    /// Ends all scans. The earliest records then end before those that an unread one could precede. For
+    /// them, this does nothing while a partition has not advanced: the next page might begin where this
+    /// one did.
+    pub(super) fn end_early(&mut self) {
+        if self.keep == Keep::Earliest {
+            if !self.scans.values().all(|scan| scan.has_advanced) {
+                return;
+            }
+            let unread = self.scans.iter().map(|(partition, scan)| Rank {
+                time: scan.time,
+                partition: *partition,
+                offset: self.rest[partition].start,
+            });
+            let first_unread = unread.min();
+            while first_unread.is_some() && self.outermost() > first_unread {
+                self.drop_outermost();
+            }
+        }
+        self.scans.clear();
+    }
+
+    /// Returns the selected records in the order of their ranks.
+    pub(super) fn records(&self) -> &BTreeMap<Rank, Arc<OwnedRecord>> {
+        &self.selected
+    }
+
+    /// Returns for each partition the offsets that follow the first `count` selected records.
+    pub(super) fn rest_after(&self, count: usize) -> OffsetRanges {
+        let mut rest = self.rest.clone();
+        for rank in self.selected.keys().skip(count) {
+            if let Some(range) = rest.get_mut(&rank.partition) {
+                range.start = range.start.min(rank.offset);
+            }
+        }
+        rest
+    }
+
+    /// Returns the rank of the selected record that would be dropped first.
+    fn outermost(&self) -> Option<Rank> {
+        match self.keep {
+            Keep::Earliest => self.selected.keys().next_back().copied(),
+            Keep::Newest => self.selected.keys().next().copied(),
+        }
+    }
+
+    fn is_outside(&self, rank: Rank) -> bool {
+        self.boundary().is_some_and(|boundary| match self.keep {
+            Keep::Earliest => rank > boundary,
+            Keep::Newest => rank < boundary,
+        })
+    }
+
+    fn is_too_large(&self) -> bool {
+        let count = self.selected.len();
+        count > self.max_records || (count > 1 && self.bytes > self.max_bytes)
+    }
+
+    fn drop_outermost(&mut self) {
+        let Some(rank) = self.outermost() else { return };
+        self.bytes -= self.selected.remove(&rank).map_or(0, |it| size(&it));
+        self.dropped = Some(rank);
+        if self.keep == Keep::Earliest {
+            if let Some(rest) = self.rest.get_mut(&rank.partition) {
+                rest.start = rank.offset;
+            }
+            self.scans.remove(&rank.partition);
+        }
+    }
+}
+
+/// Returns the memory of a record, in bytes.
+pub(super) fn size(record: &OwnedRecord) -> u64 {
+    let header_bytes = HEADER_OVERHEAD_BYTES * record.headers.len() as u64;
+    record.borrow("", 0).size() + header_bytes + OVERHEAD_BYTES
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use sluice_types::{Offset, Partition, RecordHeaders, RecordRef, TopicPartition};
+    use sluice_types::{Offset, RecordHeaders};
 
     use super::*;
 
-    /// A log: the offset and the timestamp of each record. Some offsets have no record.
-    type LogRecords = Vec<(i64, i64)>;
-
-    const SIZE: u64 = 10;
-
-    fn tail(partition: usize, first: i64, end: i64, span: u64) -> PartitionTail {
-        let topic_partition = TopicPartition {
-            topic: "t".parse().unwrap(),
-            partition: Partition::new(i32::try_from(partition).unwrap()).unwrap(),
-        };
-        PartitionTail::new(topic_partition, first, end, span)
+    /// Each log has the timestamps of its records. Only even offsets have one, as after compaction.
+    fn all_of(logs: &[Vec<i64>]) -> OffsetRanges {
+        (0..)
+            .zip(logs.iter().map(|log| 0..2 * log.len() as i64))
+            .collect()
     }
 
-    /// Reads as far back as necessary. Returns the selected records as partition and offset, and
-    /// how many records were read.
-    fn read_newest(
-        logs: &[(LogRecords, i64)],
-        limit: usize,
-        span: u64,
-        most: u64,
-    ) -> (Vec<(usize, i64)>, usize) {
-        let mut tails: Vec<PartitionTail> = logs
-            .iter()
-            .enumerate()
-            .map(|(at, (_, end))| tail(at, 0, *end, span))
-            .collect();
-        let mut read = 0;
-        loop {
-            match select_newest(&tails, limit, most) {
-                TailSelection::Complete(chosen) => {
-                    let place = |(tail, place): (usize, usize)| {
-                        (tail, tails[tail].record(place).offset.get())
-                    };
-                    return (chosen.into_iter().map(place).collect(), read);
-                }
-                TailSelection::NeedsMore(unread) => {
-                    for at in unread {
-                        let (from, until) = tails[at].extend_back();
-                        assert!(from < until, "each read goes further back");
-                        let log = logs[at].0.iter();
-                        for (offset, time) in log.filter(|(at, _)| (from..until).contains(at)) {
-                            read += 1;
-                            tails[at].add_record(
-                                &RecordRef {
-                                    topic: "t",
-                                    partition: 0,
-                                    offset: Offset::new(*offset).unwrap(),
-                                    timestamp: *time,
-                                    key: None,
-                                    value: Some(&[0; SIZE as usize]),
-                                    headers: RecordHeaders::empty(),
-                                },
-                                limit,
-                            );
-                        }
-                        tails[at].finish_read(limit);
+    fn matches(timestamp: i64) -> bool {
+        timestamp % 7 != 3
+    }
+
+    /// Reads these offsets in the order of `turns`, and ends early after `patience` records. Returns the
+    /// partitions and offsets of the selected records.
+    fn read(
+        logs: &[Vec<i64>],
+        selection: &mut Selection,
+        offsets: &OffsetRanges,
+        turns: &[usize],
+        patience: usize,
+    ) -> Vec<(i32, i64)> {
+        selection.begin(offsets);
+        let mut turns = turns.iter().cycle().enumerate();
+        while !selection.is_complete() {
+            let (count, turn) = turns.next().unwrap();
+            let wanted = Vec::from_iter(selection.wanted());
+            // Each partition gets a turn in the end.
+            let turn = if count < patience { *turn } else { count };
+            let (partition, range) = wanted[turn % wanted.len()].clone();
+            let index = (range.start + 1) / 2;
+            match logs[partition as usize].get(index as usize) {
+                Some(timestamp) => {
+                    let record = Arc::new(OwnedRecord {
+                        offset: Offset::new(2 * index).unwrap(),
+                        timestamp: *timestamp,
+                        key: None,
+                        value: None,
+                        headers: RecordHeaders::default(),
+                    });
+                    let rank = selection.rank(partition, &record);
+                    if let Some(rank) = rank.filter(|_| matches(*timestamp)) {
+                        selection.add(rank, &record);
                     }
                 }
+                None => selection.advance(partition, 2 * index),
+            }
+            if count >= patience {
+                selection.end_early();
             }
         }
+        let ranks = selection.records().keys();
+        ranks.map(|it| (it.partition, it.offset)).collect()
     }
 
-    /// Selects the newest records from the complete logs.
-    fn merged(logs: &[(LogRecords, i64)], limit: usize) -> Vec<(usize, i64)> {
-        let mut left: Vec<usize> = logs.iter().map(|(log, _)| log.len()).collect();
-        let mut chosen = Vec::new();
-        while chosen.len() < limit {
-            let last = |at: usize| Some(logs[at].0[left[at].checked_sub(1)?]);
-            let next = (0..logs.len()).filter_map(|at| Some((last(at)?.1, at)));
-            let Some((_, at)) = next.max() else { break };
-            left[at] -= 1;
-            chosen.push((at, logs[at].0[left[at]].0));
+    fn times(range: Range<i64>) -> TimeRange {
+        TimeRange {
+            from: Some(Timestamp::from_millis(range.start)),
+            until: Some(Timestamp::from_millis(range.end)),
         }
-        chosen.reverse();
-        chosen
-    }
-
-    fn log() -> impl Strategy<Value = (LogRecords, i64)> {
-        let records = prop::collection::vec((any::<bool>(), 0i64..100), 0..200);
-        (records, 0i64..30).prop_map(|(records, behind)| {
-            let end = i64::try_from(records.len()).unwrap() + behind;
-            let offsets = (0..).zip(records);
-            let there = offsets.filter(|(_, (is_there, _))| *is_there);
-            (there.map(|(at, (_, time))| (at, time)).collect(), end)
-        })
     }
 
     proptest! {
         #[test]
-        fn the_newest_are_those_of_all_logs_merged_from_their_ends(
-            logs in prop::collection::vec(log(), 0..6),
-            limit in 1usize..60,
-            span in 1u64..20,
+        fn pages_have_each_record_once_whichever_partition_arrives_first(
+            logs in prop::collection::vec(prop::collection::vec(0..30_i64, 0..12), 1..5),
+            turns in prop::collection::vec(0..5_usize, 1..9),
+            max_records in 1..8_usize,
+            max_bytes in 1..10 * OVERHEAD_BYTES,
+            patience in 0..30_usize,
         ) {
-            let logs: Vec<_> = logs.into_iter().filter(|(_, end)| *end > 0).collect();
-            let (chosen, _) = read_newest(&logs, limit, span, u64::MAX);
-            prop_assert_eq!(chosen, merged(&logs, limit));
+            let page = || Selection::new(Keep::Earliest, times(5..25), max_records, max_bytes);
+            let mut rest = all_of(&logs);
+            let mut found = Vec::new();
+            while rest.values().any(|range| !range.is_empty()) {
+                let whole = read(&logs, &mut page(), &rest, &[0], usize::MAX);
+                prop_assert_eq!(&read(&logs, &mut page(), &rest, &turns, usize::MAX), &whole);
+                let mut selection = page();
+                let short = read(&logs, &mut selection, &rest, &turns, patience);
+                prop_assert!(whole.starts_with(&short), "{short:?} must begin {whole:?}");
+                let next = selection.rest_after(usize::MAX);
+                prop_assert_ne!(&next, &rest, "each page must advance");
+                found.extend(short);
+                rest = next;
+            }
+            let mut expected = Vec::new();
+            for (partition, log) in (0..).zip(&logs) {
+                let wanted = (0..).zip(log).filter(|(_, time)| (5..25).contains(*time) && matches(**time));
+                expected.extend(wanted.map(|(index, _): (i64, _)| (partition, 2 * index)));
+            }
+            found.sort_by_key(|(partition, _)| *partition);
+            prop_assert_eq!(found, expected);
+        }
+
+        #[test]
+        fn the_newest_records_end_the_order_of_pages_also_after_a_shorter_scan(
+            logs in prop::collection::vec(prop::collection::vec(0..30_i64, 0..12), 1..5),
+            turns in prop::collection::vec(0..5_usize, 1..9),
+            max_records in 1..8_usize,
+            max_bytes in 1..10 * OVERHEAD_BYTES,
+        ) {
+            let whole = all_of(&logs);
+            let mut page = Selection::new(Keep::Earliest, TimeRange::default(), usize::MAX, u64::MAX);
+            let all = read(&logs, &mut page, &whole, &[0], usize::MAX);
+            let count = max_records.min((max_bytes / OVERHEAD_BYTES).max(1) as usize);
+
+            let mut newest = Selection::new(Keep::Newest, TimeRange::default(), max_records, max_bytes);
+            let halves = whole.iter().map(|(partition, log)| (*partition, log.end / 2..log.end));
+            read(&logs, &mut newest, &halves.collect(), &turns, usize::MAX);
+            let found = read(&logs, &mut newest, &whole, &turns, usize::MAX);
+            prop_assert_eq!(&found[..], &all[all.len().saturating_sub(count)..]);
         }
     }
 
     #[test]
-    fn of_long_logs_only_the_ends_are_read() {
-        let log = |phase: i64| -> (LogRecords, i64) {
-            let records = (0..100_000).map(|at| (at, 10 * at + phase));
-            (records.collect(), 100_000)
-        };
-        let logs: Vec<_> = (0..10).map(log).collect();
-        let (chosen, read) = read_newest(&logs, 100, 20, u64::MAX);
-        assert_eq!(chosen, merged(&logs, 100));
-        assert!(read <= 10 * (20 + 80), "{read}");
-        // All of the newest records are in one partition.
-        let mut uneven = logs;
-        uneven[3]
-            .0
-            .iter_mut()
-            .for_each(|(_, time)| *time += 10_000_000);
-        let (chosen, read) = read_newest(&uneven, 100, 20, u64::MAX);
-        assert_eq!(chosen, merged(&uneven, 100));
-        assert!(read <= 10 * 20 + 300, "{read}");
-    }
-
-    #[test]
-    fn respects_max_bytes_but_returns_at_least_one_record() {
-        let log = ((0..50).map(|at| (at, at)).collect(), 50);
-        let (chosen, _) = read_newest(std::slice::from_ref(&log), 20, 8, 5 * SIZE);
-        assert_eq!(chosen, merged(std::slice::from_ref(&log), 5));
-        let (chosen, _) = read_newest(std::slice::from_ref(&log), 20, 8, 1);
-        assert_eq!(chosen, [(0, 49)]);
-    }
-
-    #[test]
-    fn dropped_records_are_not_read_again() {
-        let mut whole = tail(0, 0, 4, 4);
-        whole.extend_back();
-        let mut size = 0;
-        for offset in 0..4 {
-            let record = RecordRef {
-                topic: "t",
-                partition: 0,
-                offset: Offset::new(offset).unwrap(),
-                timestamp: offset,
-                key: None,
-                value: Some(&[0; SIZE as usize]),
-                headers: RecordHeaders::empty(),
-            };
-            whole.add_record(&record, 9);
-            size = record.memory_size();
+    fn many_late_records_in_a_row_end_a_page_and_the_next_one_goes_on() {
+        let late = |count: u32| vec![100; count as usize];
+        let log = [
+            late(MAX_LATE_RECORDS - 1),
+            vec![1],
+            late(MAX_LATE_RECORDS),
+            vec![2],
+        ];
+        let logs = [log.concat()];
+        let mut rest = all_of(&logs);
+        for index in [MAX_LATE_RECORDS - 1, 2 * MAX_LATE_RECORDS] {
+            let mut page = Selection::new(Keep::Earliest, times(0..50), 10, u64::MAX);
+            let records = read(&logs, &mut page, &rest, &[0], usize::MAX);
+            assert_eq!(records, [(0, 2 * i64::from(index))]);
+            rest = page.rest_after(usize::MAX);
         }
-        assert_eq!(
-            (whole.oldest_timestamp(), whole.bytes()),
-            (Some(0), 4 * size)
-        );
-        whole.truncate_oldest();
-        assert_eq!(
-            (whole.oldest_timestamp(), whole.bytes()),
-            (Some(1), 3 * size)
-        );
-        whole.finish_read(9);
-        assert_eq!(
-            select_newest(&[whole], 9, u64::MAX),
-            TailSelection::Complete(vec![(0, 0), (0, 1), (0, 2)])
-        );
+        assert!(rest[&0].is_empty(), "no page follows");
     }
 }

@@ -1,14 +1,16 @@
 //! Describes the log of a topic, and reads it forwards from given offsets.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_runtime::{Deadline, Headroom};
 use sluice_types::{
-    KafkaIdentity, PartitionMap, Partitions, RecordRef, Timestamp, TopicId, TopicName,
+    KafkaIdentity, Partition, PartitionMap, Partitions, RecordRef, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
+use tokio::time::Instant;
 
 use crate::accounts::KafkaAccount;
 use crate::client::{
@@ -23,6 +25,8 @@ pub struct TopicLog {
     pub id: Option<TopicId>,
     /// For each partition, the offsets from the first record to the last stable offset.
     pub offsets: Vec<Range<i64>>,
+    pub(super) identity: KafkaIdentity,
+    pub(super) described_at: Instant,
     kafka: Arc<Kafka>,
     account: Arc<KafkaAccount>,
     /// The login of the account when the topic was described.
@@ -71,10 +75,16 @@ impl TopicLog {
             offsets: (bounds.iter())
                 .map(|(_, bounds)| bounds.first.get()..bounds.end.get())
                 .collect(),
+            identity: identity.clone(),
+            described_at: Instant::now(),
             kafka: Arc::clone(kafka),
             account,
             login,
         })
+    }
+
+    pub(super) async fn describe_again(&self, deadline: Deadline) -> Result<Self, Error> {
+        Self::describe(&self.kafka, &self.topic, &self.identity, deadline).await
     }
 
     /// Returns whether the in-sync replicas of these partitions agree on their leaders. Only then is
@@ -118,6 +128,32 @@ impl TopicLog {
         });
         let found = found.await??;
         Ok(found.iter().map(|(_, offset)| offset.get()).collect())
+    }
+
+    /// Returns for these partitions the offset of the first record at or after their times, or
+    /// `i64::MAX` if there is none. Those for which Kafka does not tell it are left out. *Blocks.*
+    pub(super) fn first_offsets_at(
+        &self,
+        times: impl Iterator<Item = (i32, Timestamp)>,
+        wait: Duration,
+    ) -> BTreeMap<i32, i64> {
+        if self.kafka.config.has_embedded_broker {
+            return BTreeMap::new();
+        }
+        let times = times.filter_map(|(number, time)| {
+            let at = TopicPartition {
+                topic: self.topic.clone(),
+                partition: Partition::new(number).ok()?,
+            };
+            Some((at, time))
+        });
+        let cluster = self.account.cluster();
+        let found = cluster.offset_lookup().first_at(times, wait);
+        let mut offsets = BTreeMap::new();
+        for (at, offset) in found.unwrap_or_default().iter() {
+            offsets.insert(at.partition.get(), offset.map_or(i64::MAX, |it| it.get()));
+        }
+        offsets
     }
 
     /// Creates a Kafka consumer for this topic, which reads only committed records. A broker holds

@@ -25,7 +25,8 @@ pub use request::{
     TopicChange, WriteAndCommit,
 };
 pub use session::{
-    DeliveryAck, GroupMembershipOperation, MinResponse, ResponseSummary, ResponseWriter,
+    DeliveryAck, GroupMembershipOperation, MAX_RESET_DELAY, MinResponse, ResponseSummary,
+    ResponseWriter,
 };
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};
 pub use sessions::{Sessions, SessionsConfig};

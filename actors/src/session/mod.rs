@@ -68,6 +68,7 @@ pub(crate) use operations::commit::ClientCommit;
 pub use operations::ending::GroupMembershipOperation;
 pub(crate) use operations::ending::{EndOp, EndStep, FinishReason};
 pub(crate) use reply::SessionReply;
+pub use resets::MAX_RESET_DELAY;
 pub(crate) use response::ChunkPool;
 pub use response::{MinResponse, ResponseSummary, ResponseWriter};
 pub(crate) use setup::Environment;

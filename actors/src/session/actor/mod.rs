@@ -178,6 +178,7 @@ impl Handler<SessionRequest> for SessionActor {
         }
         if request.follows_response() {
             self.pace.note_return();
+            self.resets.note_request();
         }
         match request {
             SessionRequest::WaitUntilReady(from, reply) => self.subscribe(from, reply, ctx),
@@ -445,14 +446,19 @@ impl SessionActor {
     fn note_client_op(&mut self, op: &ClientOp) {
         let pattern = &mut self.commit_pattern;
         match op {
-            ClientOp::Assign(..) | ClientOp::ChangeTopics(..) => pattern.note_subscription_change(),
+            ClientOp::Assign(..) | ClientOp::ChangeTopics(..) => {
+                pattern.note_subscription_change();
+                self.resets.forget_responses();
+            }
             // What an operator does says nothing about the client.
-            _ if !op.renews_session() => return,
+            _ if !op.renews_session() => {}
             ClientOp::Commit(_) | ClientOp::Transaction(..) => pattern.note_commit(),
-            ClientOp::Seek(..) => pattern.forget_response(),
-            ClientOp::Positions(_) | ClientOp::AutoCommit => return,
+            ClientOp::Seek(..) => {
+                pattern.forget_response();
+                self.resets.forget_responses();
+            }
+            ClientOp::Positions(_) | ClientOp::AutoCommit => {}
         }
-        self.resets.forget_response();
     }
 
     /// Queues an auto-commit if the session serves its client and needs an auto-commit.
@@ -476,7 +482,7 @@ impl SessionActor {
     fn begin_rewind(&mut self, cursor: Option<Cursor>, ctx: &mut Ctx) {
         self.refuse_current_poll(SessionError::Superseded, ctx);
         self.commit_pattern.forget_response();
-        self.resets.forget_response();
+        self.resets.forget_responses();
         if self.has_unfinished_response(cursor.as_ref()) {
             self.pace.note_unfinished_response();
         }

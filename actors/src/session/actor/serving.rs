@@ -72,7 +72,7 @@ impl SessionActor {
         }
         if !acknowledges_delivered {
             self.commit_pattern.forget_response();
-            self.resets.forget_response();
+            self.resets.forget_responses();
         } else if !self.awaits_delivery_ack() {
             self.acknowledge_or_repeat(ctx);
         }
@@ -92,6 +92,7 @@ impl SessionActor {
         let is_lost = self.commit_pattern.note_poll();
         if is_lost {
             tracing::debug!(parent: &self.setup.span, "repeating a response that was not committed");
+            self.resets.forget_latest_response();
             // Without a position in the cursor, a partition goes back to what the last poll has
             // acknowledged.
             let nothing_received = Cursor::initial(self.setup.creation_stamp);
@@ -104,10 +105,9 @@ impl SessionActor {
         }
     }
 
-    /// Takes a response back if its client has reset the connection. A poll that already waits has
-    /// acknowledged it, and an auto-commit may have followed, so this is like a poll with an older cursor.
+    /// Takes a response back if its client has reset the connection.
     pub(super) fn apply_reset(&mut self, response_number: u64, ctx: &mut Ctx) {
-        let Some(before) = self.resets.note_reset(response_number) else {
+        let Some(cursors) = self.resets.note_reset(response_number) else {
             return;
         };
         if !self.is_running() {
@@ -116,9 +116,8 @@ impl SessionActor {
         tracing::debug!(parent: &self.setup.span, "repeating a response whose connection was reset");
         self.commit_pattern.forget_response();
         self.polls.discard_gathered(&mut self.member);
-        let seek_to = self.member.state.resume_after(&before);
+        let seek_to = self.member.state.take_back(&cursors);
         self.member.read_again(seek_to);
-        self.member.state.acknowledge_delivered();
         self.queue_auto_commit(ctx);
         self.start_next_op(ctx);
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use actix_web::http::header::HeaderMap;
 use serde::{Deserialize, Serialize};
-use sluice_actors::ResponseId;
-use sluice_calls::RequestStep;
+use sluice_actors::{MAX_RESET_DELAY, ResponseId};
 use sluice_cluster::peers::{PeerCall, Peers};
 use tokio::time::Instant;
 
@@ -58,7 +57,7 @@ async fn tell_owner(state: Arc<AppState>, notice: ResetNotice) {
     let registry = state.member.registry();
     let session = registry.lookup(&notice.0.claim.id);
     if let Some(owner) = session.and_then(|session| registry.node(&session.owner.name)) {
-        let deadline = Instant::now() + RequestStep::AskNodesBriefly.max_time();
+        let deadline = Instant::now() + MAX_RESET_DELAY;
         state.peers.ask(&owner, &notice, deadline).await;
     }
 }

@@ -269,23 +269,32 @@ async fn a_poll_whose_connection_to_the_owner_goes_silent_is_sent_again() {
     assert_eq!(partition_offsets(polled.expect(200).records()), [(0, 0)]);
 }
 
+/// The retry often reaches the owner before the notice of the reset.
 #[tokio::test]
-async fn a_response_comes_again_if_its_client_resets_the_connection_to_the_entry_node() {
+async fn a_client_that_resets_its_connection_and_retries_at_once_at_any_node_loses_nothing() {
+    const RESETS: usize = 30;
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;
-    let topic = create_topic(kafka, 1).await;
-    let (id, _, entry) = create_session_with_entry(&cluster, &topic).await;
+    let topic = create_topic(kafka, 1_000).await;
+    let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
     let client = cluster.client(entry);
-    let mut connection = RawConnection::open(&client).await;
     let path = format!("/api/consumers/{id}/consume");
-    connection.post(&path, &poll_body(60_000)).await;
-    assert!(connection.read_at_least(1).await);
-    // This waits for the delivery acknowledgement.
-    let position = client.position(&id).await.expect(200);
-    assert_eq!(position["offsets"][&topic]["0"], 1);
-    connection.reset();
-    let again = client.consume(&id, poll_body(60_000)).await.expect(200);
-    assert_eq!(partition_offsets(again.records()), [(0, 0)]);
+    let one = json!({"timeout_ms": 20_000, "max_records": 1});
+    for round in 0..RESETS {
+        let mut connection = RawConnection::open(&client).await;
+        connection.post(&path, &one).await;
+        let lost = connection.read_response().await;
+        assert_eq!(lost["records"][0]["offset"], round);
+        // This waits for the delivery acknowledgement.
+        client.position(&id).await.expect(200);
+        connection.reset();
+        let retrying = cluster.client([entry, owner][round % 2]);
+        eventually(DEADLINE, "the record comes again", async || {
+            let polled = retrying.consume(&id, &one).await.expect(200);
+            polled["records"][0]["offset"] == round
+        })
+        .await;
+    }
 }
 
 /// A client disconnects while its poll waits at the owner, through another node.

@@ -57,6 +57,24 @@ impl SubscriptionState {
         seek_to
     }
 
+    /// Takes the latest responses of a client without cursors back, even if they are acknowledged.
+    /// `cursors` are those before each of them, oldest first. Returns the offsets to which the Kafka
+    /// consumer must seek.
+    pub fn take_back(&mut self, cursors: &[Cursor]) -> Offsets {
+        let mut seek_to = Offsets::new();
+        for before in cursors.iter().rev() {
+            seek_to.append(self.resume_after(before));
+        }
+        for partition in &mut self.partition_states {
+            // The client may have a later response, whose commit would skip the lost one.
+            if seek_to.contains(&partition.topic_partition) {
+                partition.forget_responses();
+            }
+        }
+        self.acknowledge_delivered();
+        seek_to
+    }
+
     /// Returns whether the latest records went to a stream. A connection or a proxy may have lost
     /// any number of them, so they do not count as received.
     pub fn is_streamed(&self) -> bool {

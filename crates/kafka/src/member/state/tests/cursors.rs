@@ -6,6 +6,22 @@ use super::*;
 use crate::member::cursor::Cursor;
 
 #[test]
+fn a_commit_of_a_later_response_does_not_skip_one_that_was_taken_back() {
+    let mut state = state();
+    let mut cursors = Vec::new();
+    for end in [15, 20] {
+        let number = response_up_to(&mut state, end);
+        cursors.push(state.next_cursor().before_response());
+        state.complete_delivery(number, true);
+        state.acknowledge_delivered();
+    }
+    assert_eq!(state.take_back(&cursors), offsets(&[(0, 10)]));
+    assert_eq!(state.uncommitted(), offsets(&[(0, 10)]));
+    assert!(state.skip_committed(&offsets(&[(0, 20)])).is_empty());
+    check_position(&state, 10);
+}
+
+#[test]
 fn the_cursor_of_the_response_in_flight_acknowledges_it_without_a_seek() {
     let mut state = state();
     response_up_to(&mut state, 15);

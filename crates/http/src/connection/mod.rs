@@ -39,7 +39,7 @@ use crate::connection::cutoff::CurrentCutoff;
 pub(crate) use crate::connection::cutoff::Cutoff;
 use crate::connection::missing_length::FirstHead;
 pub(crate) use crate::connection::reset_watch::OnReset;
-use crate::connection::reset_watch::ResetWatch;
+use crate::connection::reset_watch::{ResetWatch, was_closed_too_early};
 use crate::connection::stall_timer::{ClientStalled, StallTimer};
 use crate::connection::usage::{ConnectionUse, FIRST_READ_BYTES};
 use crate::tls::ClientCertificate;
@@ -243,13 +243,17 @@ impl Connection {
         if self.sending.0.cutoff.is_due(cx) {
             return Poll::Ready(Err(io::Error::other("the client has lost its access")));
         }
-        let socket = match &self.stream {
-            Either::Left(plain) => plain,
-            Either::Right(tls) => tls.get_ref().0,
-        };
+        let socket = socket_of(&self.stream);
         let progress = || ClientProgress::of(socket);
         ready!(self.stall_timer.poll_stalled(cx, progress));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, ClientStalled)))
+    }
+}
+
+fn socket_of(stream: &Stream) -> &TcpStream {
+    match stream {
+        Either::Left(plain) => plain,
+        Either::Right(tls) => tls.get_ref().0,
     }
 }
 
@@ -320,15 +324,18 @@ impl AsyncRead for Connection {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             read => read,
         };
-        let reset_watch = &this.sending.0.reset_watch;
-        match &read {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
-                reset_watch.note_reset()
-            }
-            _ => reset_watch.end(),
-        }
-        if buffer.filled().len() == before && buffer.remaining() > 0 {
+        let has_client_left = buffer.filled().len() == before && buffer.remaining() > 0;
+        if has_client_left {
             this.sending.0.has_client_left.set(true);
+        }
+        let is_reset = match &read {
+            Ok(()) => has_client_left && was_closed_too_early(socket_of(&this.stream)),
+            Err(error) => error.kind() == io::ErrorKind::ConnectionReset,
+        };
+        if is_reset {
+            this.sending.0.reset_watch.note_reset();
+        } else {
+            this.sending.0.reset_watch.end();
         }
         if !this.has_unparsed && this.sending.open_requests() == 0 {
             upgrade_offer::remove(&mut buffer.filled_mut()[before..]);
@@ -442,6 +449,27 @@ mod tests {
         let closing = timeout(Duration::from_secs(60), connection.shutdown()).await;
         let stalled = closing.expect("the connection is still open").unwrap_err();
         assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn a_response_that_is_written_after_the_client_has_closed_counts_as_reset() {
+        for is_read in [false, true] {
+            let (mut client, mut connection) = connect_with_tls().await;
+            // With unread data, such as a session ticket, the client would not close normally.
+            connection.write_all(b"first").await.unwrap();
+            connection.flush().await.unwrap();
+            client.read_exact(&mut [0; 5]).await.unwrap();
+            drop(client);
+            if !is_read {
+                connection.write_all(b"second").await.unwrap();
+            }
+            let is_reset = Rc::new(Cell::new(false));
+            let noted = Rc::clone(&is_reset);
+            let on_reset = Box::new(move || noted.set(true));
+            connection.send_state().watch_for_reset(on_reset);
+            assert_eq!(connection.read(&mut [0]).await.unwrap_or(0), 0);
+            assert_eq!(is_reset.get(), !is_read);
+        }
     }
 
     #[tokio::test]

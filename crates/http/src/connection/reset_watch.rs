@@ -4,7 +4,21 @@
 use std::cell::Cell;
 use std::fmt;
 
+use tokio::net::TcpStream;
+
+use crate::connection::client_progress::ClientProgress;
+
 pub(crate) type OnReset = Box<dyn FnOnce()>;
+
+/// Returns whether a client that has closed its connection did so before all data had arrived.
+///
+/// A busy node can write a response before it notices the close. It then reads a normal end, and never
+/// the reset that follows. That reset is either on its way, or a pending error of the socket.
+pub(super) fn was_closed_too_early(socket: &TcpStream) -> bool {
+    // In this order, because a reset discards the data in flight.
+    ClientProgress::of(socket).is_some_and(|progress| progress.has_data_in_flight)
+        || socket.take_error().is_ok_and(|error| error.is_some())
+}
 
 #[derive(Default)]
 pub(super) struct ResetWatch {

@@ -120,6 +120,7 @@ impl SessionActor {
         self.member.read_again(seek_to);
         self.queue_auto_commit(ctx);
         self.start_next_op(ctx);
+        self.poll_kafka(ctx);
     }
 
     fn start_shared_poll(
@@ -224,6 +225,9 @@ impl SessionActor {
             return self.read_ahead(connection);
         }
         let gathered = poll.take_gathered();
+        if gathered.is_none() {
+            self.member.fetch_buffer.begin_response();
+        }
         let request = poll.request();
         let mut response = gathered.unwrap_or_else(|| ResponseBuilder::new(request));
         let count_before = response.count();

@@ -15,6 +15,7 @@ use sluice_types::{
 use tokio::time::Instant;
 
 use super::state::SubscriptionState;
+use super::taken_records::TakenRecords;
 use crate::Error;
 use crate::client::{
     CopiedMemory, FetchFailures, KafkaConsumer, LargeMemory, QueueEvent, is_memory_short,
@@ -59,6 +60,17 @@ struct PartitionBuffer {
     is_evicted: bool,
 }
 
+impl PartitionBuffer {
+    fn new(topic_partition: &TopicPartition) -> Self {
+        Self {
+            topic_partition: topic_partition.clone(),
+            records: VecDeque::new(),
+            memory_size: 0,
+            is_evicted: false,
+        }
+    }
+}
+
 /// Whether the Kafka consumer has returned records, and whether a position was out of range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FetchSummary {
@@ -80,6 +92,8 @@ pub struct FetchBuffer {
     last_index: usize,
     /// Reused for the headers of each record.
     headers: RecordHeaders,
+    /// `None` unless it has all records of the latest response, and the buffered ones follow them.
+    taken: Option<TakenRecords>,
     failures: FetchFailures,
     counted: CopiedMemory,
     /// Since when `counted` is not empty.
@@ -144,7 +158,64 @@ impl FetchBuffer {
         self.record_count == 0
     }
 
+    /// Notes that the next records go into a new response. If that is small, they are kept until the
+    /// following one begins.
+    pub fn begin_response(&mut self) {
+        self.taken = Some(TakenRecords::default());
+        self.count_memory();
+    }
+
+    fn add_to_response(
+        taken: &mut Option<TakenRecords>,
+        state: &mut SubscriptionState,
+        index: usize,
+        record: &RecordRef<'_>,
+    ) {
+        taken.take_if(|taken| !taken.add(&state.partition_states()[index], record));
+        state.add_to_response(index, record.offset);
+    }
+
+    /// Puts records of the latest response back, so that reading continues at these offsets without a
+    /// fetch. Removes the partitions from `starts` in which that is possible.
+    pub(super) fn put_back(&mut self, starts: &mut Offsets, state: &mut SubscriptionState) {
+        if let Some(taken) = self.taken.take() {
+            starts.retain(|at, start| !self.prepend(at, taken.since(at, *start), state));
+            self.recount();
+        }
+    }
+
+    /// Puts records before the buffered ones of their partition. Returns false, and changes nothing,
+    /// if there are none, or the Kafka consumer may not continue right after them all.
+    fn prepend(
+        &mut self,
+        at: &TopicPartition,
+        records: Vec<OwnedRecord>,
+        state: &mut SubscriptionState,
+    ) -> bool {
+        let Some(last_taken) = records.last() else {
+            return false;
+        };
+        let is_of_partition = |buffer: &PartitionBuffer| buffer.topic_partition == *at;
+        let index = self.partitions.iter().position(is_of_partition);
+        let last_buffered = index.and_then(|index| self.partitions[index].records.back());
+        let last = last_buffered.map_or(last_taken, |it| &it.record);
+        if !state.restore_fetch_position(at, last.offset.next()) {
+            return false;
+        }
+        let found = index.and_then(|index| self.partitions.remove(index));
+        let mut buffer = found.unwrap_or_else(|| PartitionBuffer::new(at));
+        for record in records.into_iter().rev() {
+            let borrowed = record.borrow(at.topic.as_str(), at.partition.get());
+            buffer.memory_size += borrowed.memory_size();
+            let large = None;
+            buffer.records.push_front(BufferedRecord { record, large });
+        }
+        self.partitions.push_front(buffer);
+        true
+    }
+
     pub(crate) fn discard(&mut self, partitions: &Partitions) {
+        self.taken = None;
         self.failures.retain(|at| !partitions.contains(at));
         self.partitions
             .retain(|buffer| !partitions.contains(&buffer.topic_partition));
@@ -166,7 +237,8 @@ impl FetchBuffer {
     }
 
     fn count_memory(&mut self) {
-        self.counted.set(self.memory_size);
+        let taken_size = self.taken.as_ref().map_or(0, TakenRecords::memory_size);
+        self.counted.set(self.memory_size + taken_size);
         let since = || self.counted_since.unwrap_or_else(Instant::now);
         self.counted_since = (!self.counted.is_empty()).then(since);
     }
@@ -193,6 +265,7 @@ impl FetchBuffer {
         if self.keep_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
+        self.taken = None;
         for buffer in &mut self.partitions {
             let has_large = buffer.records.iter().any(|it| it.large.is_some());
             if (has_large || !only_large)
@@ -230,6 +303,7 @@ impl FetchBuffer {
 
     /// Discards all buffered records.
     pub fn clear(&mut self) {
+        self.taken = None;
         self.failures = FetchFailures::default();
         self.partitions.clear();
         self.recount();
@@ -260,7 +334,9 @@ impl FetchBuffer {
             }
         }
         self.count_memory();
-        self.drain_consumer(consumer, state, limit, visit)
+        let summary = self.drain_consumer(consumer, state, limit, visit);
+        self.count_memory();
+        summary
     }
 
     /// Passes up to `quantum` records of the first buffered partition to `visit`, and returns its
@@ -293,7 +369,7 @@ impl FetchBuffer {
             if control != DrainControl::Discard
                 && let Some(index) = state.partition_index(record.topic, record.partition)
             {
-                state.add_to_response(index, record.offset);
+                Self::add_to_response(&mut self.taken, state, index, &record);
             }
             let size = record.memory_size();
             buffer.memory_size -= size;
@@ -327,12 +403,8 @@ impl FetchBuffer {
         let is_of = |index: &usize| self.partitions[*index].topic_partition == *topic_partition;
         self.last_index = (first..count).chain(0..first).find(is_of).unwrap_or(count);
         if self.last_index == count {
-            self.partitions.push_back(PartitionBuffer {
-                topic_partition: topic_partition.clone(),
-                records: VecDeque::new(),
-                memory_size: 0,
-                is_evicted: false,
-            });
+            self.partitions
+                .push_back(PartitionBuffer::new(topic_partition));
         }
         let size = record.memory_size();
         let large = LargeMemory::count(size);
@@ -390,7 +462,7 @@ impl FetchBuffer {
                     match control {
                         DrainControl::Take | DrainControl::TakeLast => {
                             self.is_refetching = false;
-                            state.add_to_response(index, offset);
+                            Self::add_to_response(&mut self.taken, state, index, &record);
                         }
                         DrainControl::Discard => {}
                         DrainControl::Stop | DrainControl::SkipPartition => {

@@ -237,8 +237,13 @@ impl<U> GroupMember<U> {
         self.read_again(lost);
     }
 
-    /// Makes the Kafka consumer read from these offsets, which are already in `state`.
-    pub fn read_again(&mut self, from: Offsets) {
+    /// Continues to read at these offsets, which are already in `state`. The Kafka consumer seeks only
+    /// where the records were not kept.
+    pub fn read_again(&mut self, mut from: Offsets) {
+        if from.is_empty() {
+            return;
+        }
+        self.fetch_buffer.put_back(&mut from, &mut self.state);
         if !from.is_empty() {
             self.fetch_buffer.discard(&from.partitions());
             self.ops.push(MemberOp::Reposition(from));

@@ -12,6 +12,7 @@
 //!      state/, start.rs (no I/O)     connection.rs, start_finder.rs
 //!
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
+//!   taken_records.rs copies of the records of a small response, in case it is lost
 //!   failures.rs      why Kafka does not serve the member
 //!   cursor.rs        the positions as the text that clients get
 //!   recent_commits.rs  the offsets that need not be sent again
@@ -37,6 +38,7 @@ mod recent_commits;
 mod start;
 mod start_finder;
 mod state;
+mod taken_records;
 mod topic_ids;
 mod transaction;
 

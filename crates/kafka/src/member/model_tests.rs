@@ -328,6 +328,9 @@ impl Model {
         if self.has_pending_rewind || self.member.is_repositioning() {
             return;
         }
+        if self.gathered.is_empty() {
+            self.member.fetch_buffer.begin_response();
+        }
         let mut take = |record: &RecordRef<'_>| {
             let partition = record.partition.try_into().unwrap();
             self.gathered.push((partition, record.offset.get()));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use sluice_runtime::BlockingPool;
 use sluice_types::{
     AssignmentMode, CreationStamp, Offset, OffsetReset, Offsets, Partition, PartitionMap,
-    Partitions, SeekSeq, TopicId, TopicPartition,
+    Partitions, RecordHeaders, RecordRef, SeekSeq, TopicId, TopicPartition,
 };
 use tokio::time::advance;
 
@@ -235,6 +235,72 @@ async fn the_records_of_a_lost_response_are_read_again() {
         queued(&mut member),
         [MemberOp::Reposition(offsets([(0, 5)]))]
     );
+}
+
+/// Returns a member that has fetched the offsets 5 to 9, which have this value.
+fn member_with_records(value: &[u8]) -> GroupMember<()> {
+    let mut member = member(OffsetReset::Earliest, &offsets([(0, 5)]));
+    for number in 5..10 {
+        let record = RecordRef {
+            topic: "t",
+            partition: 0,
+            offset: offset(number),
+            timestamp: 0,
+            key: None,
+            value: Some(value),
+            headers: RecordHeaders::empty(),
+        };
+        assert!(member.state.accept_record(0, record.offset));
+        member.fetch_buffer.push(&topic_partition(0), &record);
+    }
+    member
+}
+
+/// Sends the next two records. Returns the number of the response, and their offsets and values.
+fn respond(member: &mut GroupMember<()>) -> (u64, Vec<(i64, Vec<u8>)>) {
+    let mut records = Vec::new();
+    let mut take = |record: &RecordRef<'_>| {
+        records.push((record.offset.get(), record.value.unwrap().to_vec()));
+        DrainControl::Take
+    };
+    let buffer = &mut member.fetch_buffer;
+    buffer.begin_response();
+    buffer.drain_quantum(&mut member.state, 2, &mut take);
+    (member.state.begin_delivery(), records)
+}
+
+#[tokio::test]
+async fn a_small_response_comes_again_without_a_fetch_if_it_is_lost_or_its_poll_is_repeated() {
+    let mut member = member_with_records(b"small");
+    let start = member.state.delivered_cursor();
+    let (number, first) = respond(&mut member);
+    member.complete_delivery(number, false);
+    let (number, again) = respond(&mut member);
+    assert_eq!(again, first);
+
+    member.complete_delivery(number, true);
+    let seek_to = member.state.resume_after(&start);
+    member.read_again(seek_to);
+    let (number, again) = respond(&mut member);
+    assert_eq!(again, first);
+    assert!(queued(&mut member).is_empty());
+    assert_eq!(member.state.fetch_positions(), offsets([(0, 10)]));
+
+    // Only the latest response is kept.
+    member.complete_delivery(number, true);
+    respond(&mut member);
+    let seek_to = member.state.resume_after(&start);
+    member.read_again(seek_to);
+    let refetch = MemberOp::Reposition(offsets([(0, 5)]));
+    assert_eq!(queued(&mut member), [refetch]);
+}
+
+#[tokio::test]
+async fn a_large_response_is_not_kept() {
+    let mut member = member_with_records(&vec![0; 40_000]);
+    let (number, _) = respond(&mut member);
+    member.complete_delivery(number, false);
+    assert!(member.is_repositioning());
 }
 
 #[tokio::test(start_paused = true)]

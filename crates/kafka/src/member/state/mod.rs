@@ -257,6 +257,17 @@ impl SubscriptionState {
         }
     }
 
+    /// Undoes the step back of a partition's fetch position, because the records before `end` are
+    /// buffered again. Returns false, and changes nothing, if the Kafka consumer may have been further.
+    pub(crate) fn restore_fetch_position(&mut self, at: &TopicPartition, end: Offset) -> bool {
+        let partition = self.partition_state_mut(at);
+        let Some(partition) = partition.filter(|it| it.read_end == end) else {
+            return false;
+        };
+        partition.fetch_position = end;
+        true
+    }
+
     fn collect_offsets(&self, offset: impl Fn(&PartitionState) -> Option<Offset>) -> Offsets {
         self.partition_states
             .iter()

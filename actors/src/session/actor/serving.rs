@@ -174,6 +174,7 @@ impl SessionActor {
         if self.member.is_repositioning() || !self.check_lease(ctx) {
             return;
         }
+        self.polls.refuse_overdue();
         while self.polls.current().is_some_and(WaitingPoll::is_abandoned) {
             self.cancel_current_poll(ctx);
         }

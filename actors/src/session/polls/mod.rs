@@ -1,6 +1,11 @@
 //! The polls of a session wait in a queue. The first one is current: it gets the next records.
 //!
 //! A session has several polls only if they [share](kind) it.
+//!
+//! # Overload
+//! If the polls wait for each other longer than their clients do, the first one is always about to
+//! leave, and its response is lost. So once a client has given up, polls that have waited too long are
+//! refused for a while. Patient clients are served in their order, however long that takes.
 
 pub(super) mod failure;
 pub(super) mod kind;
@@ -24,6 +29,12 @@ pub(super) use waiting::{Awaited, PollId, WaitingPoll};
 
 const MAX_QUEUED_POLLS: usize = 256;
 
+/// How long a poll may wait for others while clients give up. A busy node has the same bound.
+const MAX_QUEUEING_DELAY: Duration = Duration::from_millis(500);
+
+/// For how long that bound applies after a client has given up.
+const BOUNDED_TIME: Duration = Duration::from_secs(10);
+
 /// The polls that have no response yet.
 #[derive(Default)]
 pub(super) struct Polls {
@@ -31,6 +42,8 @@ pub(super) struct Polls {
     last_id: PollId,
     /// Since when the polls wait for each other, and not for records.
     behind_since: Option<Instant>,
+    /// When a client last gave up after it had waited too long for the others.
+    given_up_at: Option<Instant>,
 }
 
 impl Polls {
@@ -73,9 +86,37 @@ impl Polls {
     /// Removes the polls whose clients have gone. The current one stays, because it may have gathered
     /// records that must be read again.
     fn remove_abandoned(&mut self) {
+        let has_given_up = |poll: &WaitingPoll| poll.is_abandoned() && self.is_overdue(poll);
+        if self.queue.iter().any(has_given_up) {
+            self.given_up_at = Some(Instant::now());
+        }
         let current = self.current().map(WaitingPoll::id);
         self.queue
             .retain(|poll| Some(poll.id()) == current || !poll.is_abandoned());
+    }
+
+    /// Refuses the polls that have waited too long for the others, if a client has lately given up.
+    /// The last one stays, because nobody else would get its records.
+    pub(super) fn refuse_overdue(&mut self) {
+        self.remove_abandoned();
+        if self
+            .given_up_at
+            .is_none_or(|at| at.elapsed() >= BOUNDED_TIME)
+        {
+            return;
+        }
+        while self.queue.len() > 1
+            && let Some(first) = self.current()
+            && self.is_overdue(first)
+            && !first.has_gathered()
+        {
+            let id = first.id();
+            self.refuse(id, Error::LimitReached(Limit::QueueingDelay));
+        }
+    }
+
+    fn is_overdue(&self, poll: &WaitingPoll) -> bool {
+        self.queueing_delay(poll) >= MAX_QUEUEING_DELAY
     }
 
     /// Returns the poll that gets the next records.

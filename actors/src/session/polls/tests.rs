@@ -74,6 +74,34 @@ async fn a_poll_is_delayed_only_while_there_are_records_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn overdue_polls_are_refused_only_for_a_while_after_a_client_has_given_up() {
+    let mut polls = Polls::default();
+    polls.set_behind(true);
+    let (_, impatient) = push(&mut polls, WAIT);
+    let (_, overdue) = push(&mut polls, WAIT);
+    tokio::time::advance(MAX_QUEUEING_DELAY).await;
+    let (recent, _recent) = push(&mut polls, WAIT);
+    let (last, _last) = push(&mut polls, WAIT);
+    polls.refuse_overdue();
+    assert_eq!(polls.len(), 4);
+
+    drop(impatient);
+    polls.refuse_overdue();
+    assert_eq!(ids(&polls), [recent, last]);
+    let busy = Error::LimitReached(Limit::QueueingDelay);
+    assert_eq!(error_of(overdue), Some(busy.into()));
+
+    tokio::time::advance(MAX_QUEUEING_DELAY).await;
+    polls.refuse_overdue();
+    assert_eq!(ids(&polls), [last]);
+
+    let (later, _later) = push(&mut polls, WAIT);
+    tokio::time::advance(BOUNDED_TIME).await;
+    polls.refuse_overdue();
+    assert_eq!(ids(&polls), [last, later]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_time_of_a_poll_is_over_once() {
     let mut polls = Polls::default();
     let (short, _first) = push(&mut polls, WAIT);

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use sluice_access::schema_rights;
 use sluice_access_rules::Caller;
-use sluice_actors::{PollRequest, ResumeFrom, SharedPoll};
+use sluice_actors::{PollRequest, ResumeFrom, SessionError, SharedPoll};
 use sluice_api_types::sessions::Gap;
 use sluice_calls::MAX_JOIN_TIME;
 use sluice_cluster::sessions::Error;
 use sluice_formats::MessageFormat;
+use sluice_monitor::Flow;
 use sluice_runtime::Deadline;
-use sluice_types::SessionSpec;
+use sluice_types::{Limit, SessionSpec};
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -307,7 +308,19 @@ impl OwnerCall for ConsumeParameters {
             principal: call.caller().sharing_principal().cloned(),
             schema_rights: schema_rights(call.caller(), &here.node.kafka),
         };
-        let response = session.poll(poll, call.deadline()).await?;
+        let polled = session.poll(poll, call.deadline()).await;
+        if let Err(SessionError::Kafka(sluice_kafka::Error::LimitReached(Limit::QueueingDelay))) =
+            &polled
+        {
+            // No entry node counts what an owner has refused.
+            here.node.monitor.overload.count_refusal(Flow {
+                principal: call.caller().sharing_principal().cloned(),
+                activity: Activity::Poll,
+                target: Some(self.topic.as_str().into()),
+                group: Some(self.group_id.clone()),
+            });
+        }
+        let response = polled?;
         call.queueing_delay.get_or_init(|| response.queueing_delay);
         // The rules may have changed meanwhile. Then the next call gets the messages.
         let caller = here.node.access.update_rights(call.caller());

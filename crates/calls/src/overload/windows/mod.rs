@@ -4,8 +4,9 @@
 //! shared session, or on another node. Wherever it is, a flow that has only as many open requests as
 //! were served in the last [`MAX_DELAY`] waits about that long (Little's law).
 //!
-//! A window lasts for [`DRAINED_AFTER`], and only what starts one can renew it: a standing queue, or
-//! a refusal by the backlog or the owner. The requests that it refuses count as part of that queue.
+//! A window lasts for [`DRAINED_AFTER`]. What starts one also renews it: a standing queue, or a refusal
+//! by the backlog or the owner. The requests that it refuses count as part of that queue. A client that
+//! gives up renews it too, unless the latest response was prompt.
 
 mod base_delay;
 
@@ -103,6 +104,8 @@ struct Window {
     drain_at: Instant,
     ends_at: Instant,
     cause: Congestion,
+    /// Whether a request has been served since it began, and the latest one was not late.
+    is_prompt: bool,
 }
 
 impl Window {
@@ -182,6 +185,7 @@ impl FlowState {
             drain_at: now,
             ends_at: now,
             cause,
+            is_prompt: false,
         });
         // The responses that could renew it take that long.
         window.extend(now + self.base_delay.time());
@@ -191,24 +195,26 @@ impl FlowState {
         if let Some(run) = &mut self.late_run {
             run.has_client_left = true;
         }
-        // The work that has caused the window can outlast its clients. Later requests do not count,
-        // or those for one unavailable partition would keep the window for ever. After that work, the
-        // queue needs time to be standing again.
+        // The work that has caused the window can outlast its clients, and so can later work. While
+        // others are prompt, later requests do not count, or those for one unavailable partition would
+        // keep the window for ever. After that work, the queue needs time to be standing again.
         if let Some(window) = &mut self.window
-            && begun_at <= window.began_at
+            && (begun_at <= window.began_at || !window.is_prompt)
         {
             window.extend(now + DRAINED_AFTER + STANDING_AFTER);
         }
     }
 
     fn note_served(&mut self, times: ServedTimes, now: Instant) {
+        let is_prompt = times.delay(self.base_delay.time()) < LATE;
         let mut refused = 0;
         if let Some(window) = &mut self.window {
             window.served.note(now);
+            window.is_prompt = is_prompt;
             refused = window.refused.count();
         }
         // One prompt response shows that the others have another cause, such as a slow partition.
-        if times.delay(self.base_delay.time()) < LATE {
+        if is_prompt {
             self.late_run.take_if(|run| now >= run.certain_until);
             return;
         }

@@ -414,3 +414,24 @@ async fn an_owner_that_has_refused_gets_few_requests_for_a_while() {
     advance(DRAINED_AFTER).await;
     assert!(receive().is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_give_up_keep_a_window_unless_others_are_served_promptly() {
+    const PATIENCE: Duration = Duration::from_secs(2);
+    let windows = Windows::default();
+    let poll = || windows.open(flow(Activity::Poll, "orders"));
+    let admitted = || Vec::from_iter((0..2 * MIN_WINDOW).filter_map(|_| poll().ok()));
+    poll().unwrap().end(Ending::Refused(Congestion::Owner));
+    for _ in 0..10 {
+        let leaving = admitted();
+        assert_eq!(leaving.len(), MIN_WINDOW);
+        advance(PATIENCE).await;
+    }
+
+    for _ in 0..3 {
+        poll().unwrap().end(Ending::Served);
+        let _leaving = admitted();
+        advance(PATIENCE).await;
+    }
+    assert_eq!(admitted().len(), 2 * MIN_WINDOW);
+}

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
+use super::received::Received;
 use super::window::{Counts, SharedCounts, Window};
 use crate::common::{DirectCluster, KeepAliveConnection};
 use crate::queue::texts_of;
@@ -35,6 +36,8 @@ pub(super) enum Outcome {
 pub(super) enum Body {
     /// That of a poll or a write, whose response has an offset for each record.
     Fixed(Rc<str>),
+    /// That of a `POST /consume`, with the records that all clients of its group have got.
+    SharedPoll(Rc<str>, Rc<Received>),
     /// That of a receive, which acknowledges the messages of the previous one.
     Receive { batch: usize, receipts: Vec<String> },
 }
@@ -42,7 +45,7 @@ pub(super) enum Body {
 impl Body {
     fn text(&self) -> Rc<str> {
         match self {
-            Self::Fixed(text) => Rc::clone(text),
+            Self::Fixed(text) | Self::SharedPoll(text, _) => Rc::clone(text),
             Self::Receive { batch, receipts } => {
                 format!(r#"{{"max_records":{batch},"ack":{receipts:?}}}"#).into()
             }
@@ -53,6 +56,7 @@ impl Body {
     fn advance(&mut self, response: &str) -> usize {
         match self {
             Self::Fixed(_) => response.matches(r#""offset":"#).count(),
+            Self::SharedPoll(_, received) => received.add(response),
             Self::Receive { receipts, .. } => {
                 let received = texts_of(response, "receipt");
                 *receipts = received.into_iter().map(str::to_owned).collect();

@@ -3,6 +3,7 @@
 mod client;
 mod following;
 pub(crate) mod overload;
+mod received;
 pub(crate) mod scaling;
 mod window;
 mod workload;

@@ -173,10 +173,24 @@ async fn stored_per_confirmed(
     Ok(format!("{:.2}", stored as f64 / confirmed as f64))
 }
 
+/// Returns the records that are committed and have reached no client, or nothing if no client shares
+/// a group.
+async fn lost_records(kafka: &TestKafka, prepared: &Prepared) -> Result<String, Error> {
+    if prepared.received.is_empty() {
+        return Ok(String::new());
+    }
+    let mut lost = 0;
+    for received in &prepared.received {
+        lost += received.count_lost(kafka).await?;
+    }
+    Ok(lost.to_string())
+}
+
 /// The results with one number of clients.
 struct StepResult {
     counts: Counts,
     stored_per_confirmed: String,
+    lost_records: String,
     admin_probes: Samples,
     client_probes: Samples,
     neighbours: Samples,
@@ -227,6 +241,7 @@ async fn measure(
     let result = StepResult {
         counts: step.in_window.into_inner(),
         stored_per_confirmed: stored_per_confirmed(kafka, &prepared, confirmed).await?,
+        lost_records: lost_records(kafka, &prepared).await?,
         admin_probes: step.admin_probes,
         client_probes: step.client_probes,
         neighbours: step.neighbours,
@@ -249,6 +264,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "offered, x capacity",
         "useful work, x capacity",
         "stored per confirmed",
+        "lost records",
         "slow probes, admin port",
         "client port",
         "slow polls of others",
@@ -278,6 +294,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
                 format!("{offered:.1}"),
                 format!("{useful:.2}"),
                 result.stored_per_confirmed.clone(),
+                result.lost_records.clone(),
                 result.admin_probes.to_string(),
                 result.client_probes.to_string(),
                 result.neighbours.to_string(),

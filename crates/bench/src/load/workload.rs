@@ -1,5 +1,6 @@
 //! Creates the sessions, queues and topics that the clients of a measurement use.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -8,6 +9,7 @@ use serde_json::{Value, json};
 use sluice_tests::{Error, TestKafka, TestQueue, unique};
 
 use super::client::{Body, LoadClient};
+use super::received::Received;
 use crate::common::backlog::Backlog;
 use crate::common::{DirectCluster, PollOptions, Poller};
 
@@ -58,6 +60,8 @@ pub(super) struct Prepared {
     /// A client for each of them.
     targets: Vec<LoadClient>,
     queues: Vec<TestQueue>,
+    /// What the clients of each group have got from `POST /consume`.
+    pub(super) received: Vec<Rc<Received>>,
     pub(super) written_topic: Option<String>,
 }
 
@@ -78,7 +82,10 @@ impl Workload {
             }
             Self::SharedPolls { groups, batch } => {
                 let opening = (0..groups).map(|number| open_group(cluster, number, backlog, batch));
-                prepared.targets = join_all(opening).await;
+                for (client, received) in join_all(opening).await {
+                    prepared.targets.push(client);
+                    prepared.received.push(received);
+                }
             }
             Self::Receives { queues, batch } => {
                 for _ in 0..queues {
@@ -147,15 +154,16 @@ async fn open_group(
     number: usize,
     topic: &str,
     batch: usize,
-) -> LoadClient {
+) -> (LoadClient, Rc<Received>) {
     let node = number % cluster.nodes().len();
-    let body = json!({"topic": topic, "group_id": unique("shared"), "max_records": batch});
+    let group = unique("shared");
+    let body = json!({"topic": topic, "group_id": group, "max_records": batch});
     let client = &cluster.clients()[node];
-    client
-        .call(Method::POST, "/consume", &body)
-        .await
-        .expect(200);
-    LoadClient::new("/consume".to_owned(), fixed(&body), node)
+    let first = client.call(Method::POST, "/consume", &body).await;
+    let received = Rc::new(Received::new(&group, topic));
+    received.add(&first.expect(200).text);
+    let body = Body::SharedPoll(body.to_string().into(), Rc::clone(&received));
+    (LoadClient::new("/consume".to_owned(), body, node), received)
 }
 
 async fn open_queue(cluster: &DirectCluster, queue: &TestQueue, batch: usize) -> LoadClient {

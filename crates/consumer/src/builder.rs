@@ -1,13 +1,13 @@
 //! Configures and creates a consumer. All settings are checked before the first request to Kafka.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use sluice_kafka::client::{
     AccountLogin, CircuitBreaker, Closer, KafkaCluster, KafkaConsumer, UNUSED_GROUP_ID, base_config,
 };
-use sluice_kafka::member::{GroupConnection, RETRY_DELAY};
+use sluice_kafka::member::{GroupConnection, GroupHistory, RETRY_DELAY};
 use sluice_kafka::transaction::ProducerPool;
 use sluice_kafka::{Config, Error};
 use sluice_runtime::{BlockingPool, Deadline};
@@ -216,9 +216,13 @@ impl ConsumerBuilder {
         let all = Partitions::all_of(&counts);
         let committed = match &settings.group {
             Some(group) if settings.offset_reset == OffsetReset::Latest => {
-                committed_topics(&cluster, &blocking, group, &all).await?
+                committed_partitions(&cluster, &blocking, group, &all).await?
             }
-            _ => BTreeSet::new(),
+            _ => Partitions::new(),
+        };
+        let history = GroupHistory {
+            committed,
+            ..GroupHistory::default()
         };
         drop(cluster);
         let mut client = base_config(&config);
@@ -247,7 +251,7 @@ impl ConsumerBuilder {
             blocking,
             connection,
             wake,
-            first_metadata(counts, &committed),
+            first_metadata(counts, &history.continued_topics()),
             connect,
         );
         worker.transactional = transactional;
@@ -346,13 +350,13 @@ impl ConsumerBuilder {
     }
 }
 
-/// Returns the topics of those partitions in which the group has a commit.
-async fn committed_topics(
+/// Returns those of the partitions in which the group has a commit.
+async fn committed_partitions(
     cluster: &Arc<KafkaCluster>,
     blocking: &BlockingPool,
     group: &GroupId,
     partitions: &Partitions,
-) -> Result<BTreeSet<TopicName>, Error> {
+) -> Result<Partitions, Error> {
     let deadline = Deadline::after(DESCRIBE_TIMEOUT);
     loop {
         let cluster = Arc::clone(cluster);
@@ -362,7 +366,7 @@ async fn committed_topics(
         match reading.await? {
             Ok(mut commits) => {
                 commits.retain(|_, (offset, _)| offset.is_some());
-                return Ok(commits.iter().map(|(at, _)| at.topic).collect());
+                return Ok(commits.partitions());
             }
             // The coordinator may be loading its offsets.
             Err(Error::KafkaUnavailable(_) | Error::KafkaTimeout | Error::Rebalancing)

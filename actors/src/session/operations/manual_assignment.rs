@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_kafka::member::{
-    FoundStarts, GroupConnection, StartFinder, compare_topic_ids, leave_group, start_overrides_at,
+    FoundStarts, GroupConnection, GroupHistory, StartFinder, compare_topic_ids, leave_group,
+    start_overrides_at,
 };
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
@@ -176,9 +177,6 @@ async fn prepare(
 
 /// Notes which partitions of the topics that the session has not read yet follow `latest`: none if the
 /// group has a commit in the topic, and otherwise all of `counts`.
-///
-/// A session with `latest` commits where its partitions start. That must not make a partition start at
-/// its beginning which it or another session assigns a moment later.
 async fn note_initial_counts(
     setup: &Setup,
     finder: &StartFinder,
@@ -193,12 +191,13 @@ async fn note_initial_counts(
     let all = Partitions::all_of(&counts);
     let committed = finder.committed(connection, &all).await?.valid;
     let registry = &setup.env.registry;
-    let remembered = registry.remembered_partitions(&setup.spec.group_id);
-    let begun = registry.partitions_begun_with_latest(&setup.spec.group_id);
-    for at in all.iter() {
-        if (committed.contains(&at) || remembered.contains(&at)) && !begun.contains(&at) {
-            counts.insert(at.topic, 0);
-        }
+    let history = GroupHistory {
+        committed: committed.partitions(),
+        remembered: registry.remembered_partitions(&setup.spec.group_id),
+        begun_with_latest: registry.partitions_begun_with_latest(&setup.spec.group_id),
+    };
+    for topic in history.continued_topics() {
+        counts.entry(topic).and_modify(|count| *count = 0);
     }
     metadata.initial_partition_counts.extend(counts);
     Ok(())

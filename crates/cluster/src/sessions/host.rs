@@ -1,7 +1,6 @@
 //! Defines the operations on local sessions that the ownership code needs. The simulation has
 //! its own implementation.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,14 +30,14 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> impl Future<Output = Result<KnownTopics, Error>> + Send;
-    /// Returns the topics of those partitions in which the group has a commit.
-    fn committed_topics(
+    /// Returns those of the partitions in which the group has a commit.
+    fn committed_partitions(
         &self,
         group: &GroupId,
         partitions: Partitions,
         identity: &KafkaIdentity,
         deadline: Deadline,
-    ) -> impl Future<Output = Result<BTreeSet<TopicName>, Error>> + Send;
+    ) -> impl Future<Output = Result<Partitions, Error>> + Send;
     /// Returns whether a broker responds now.
     fn is_kafka_reachable(&self) -> impl Future<Output = bool> + Send;
     /// Returns how long Kafka keeps a member that sends no heartbeats.
@@ -120,13 +119,13 @@ impl SessionHost for LocalHost {
             .await
     }
 
-    async fn committed_topics(
+    async fn committed_partitions(
         &self,
         group: &GroupId,
         partitions: Partitions,
         identity: &KafkaIdentity,
         deadline: Deadline,
-    ) -> Result<BTreeSet<TopicName>, Error> {
+    ) -> Result<Partitions, Error> {
         let admin = Admin {
             kafka: &self.kafka,
             identity: identity.clone(),
@@ -137,7 +136,7 @@ impl SessionHost for LocalHost {
                 .committed(group.clone(), Some(partitions.clone()))
                 .await
             {
-                Ok(commits) => return Ok(commits.iter().map(|(at, _)| at.topic).collect()),
+                Ok(commits) => return Ok(commits.partitions()),
                 // The coordinator may be loading its offsets.
                 Err(
                     error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout | Error::Rebalancing),
@@ -153,7 +152,7 @@ impl SessionHost for LocalHost {
                     Error::RequestUnsupported
                     | Error::AccessDenied(_)
                     | Error::InconsistentProtocol,
-                ) => return Ok(BTreeSet::new()),
+                ) => return Ok(Partitions::new()),
                 Err(error) => return Err(error),
             }
         }

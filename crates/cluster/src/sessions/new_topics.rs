@@ -13,14 +13,12 @@
 //!
 //! A *reader* is a session, or the subscription that the registry has kept of an earlier one. A group
 //! with commits has none if the registry was only in memory, was imported, or has reached its limit.
-//!
-//! A session with `latest` commits where each partition starts, and may not have finished that when the
-//! next one subscribes. Its commits must not make the other partitions new. Commits that Kafka has
-//! expired count as long as the registry remembers them.
+//! [`GroupHistory`] decides which commits count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sluice_kafka::Error;
+use sluice_kafka::member::GroupHistory;
 use sluice_raft::{FormerSubscription, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -81,12 +79,16 @@ pub(super) async fn describe<H: SessionHost>(
     // With the other policies, it makes no difference whether a partition is new.
     if spec.auto_offset_reset == OffsetReset::Latest && !others.is_empty() {
         let partitions = Partitions::all_of(&PartitionCounts::from_iter(known.partition_counts()));
-        let mut committed = host
-            .committed_topics(&spec.group_id, partitions, identity, deadline)
-            .await?;
-        if let Some(remembered) = core.registry.remembered_group(&spec.group_id) {
-            committed.extend(remembered.partitions.topics().keys().cloned());
-        }
+        let remembered = core.registry.remembered_group(&spec.group_id);
+        let history = GroupHistory {
+            committed: host
+                .committed_partitions(&spec.group_id, partitions, identity, deadline)
+                .await?,
+            remembered: remembered.map(|it| it.partitions).unwrap_or_default(),
+            // The topics of such sessions are not among `others`.
+            begun_with_latest: Partitions::new(),
+        };
+        let committed = history.continued_topics();
         let is_all_new = readers.is_empty() && has_read_pattern(spec, &committed)?;
         for topic in others {
             if is_all_new || committed.contains(topic) {

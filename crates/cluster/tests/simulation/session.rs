@@ -118,13 +118,13 @@ impl SessionHost for Host {
         Ok(KnownTopics::with_partition_counts(&counts))
     }
 
-    async fn committed_topics(
+    async fn committed_partitions(
         &self,
         _: &sluice_types::GroupId,
         _: sluice_types::Partitions,
         _: &KafkaIdentity,
         _: Deadline,
-    ) -> Result<std::collections::BTreeSet<TopicName>, Error> {
+    ) -> Result<sluice_types::Partitions, Error> {
         Ok(Default::default())
     }
 

@@ -14,6 +14,7 @@
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
 //!   taken_records.rs copies of the records of a small response, in case it is lost
 //!   failures.rs      why Kafka does not serve the member
+//!   group_history.rs the topics in which `latest` no longer applies
 //!   cursor.rs        the positions as the text that clients get
 //!   recent_commits.rs  the offsets that need not be sent again
 //!   transaction.rs   commits offsets together with their output
@@ -31,6 +32,7 @@ mod connection;
 mod cursor;
 mod failures;
 mod fetch_buffer;
+mod group_history;
 mod group_member;
 mod ops;
 mod positions;
@@ -53,6 +55,7 @@ pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
 pub use failures::no_broker_error;
 pub use fetch_buffer::{DrainControl, FetchSummary};
+pub use group_history::GroupHistory;
 pub use group_member::{
     AssignmentStatus, GroupMember, MemberSettings, RememberedPartitions, TopicIdsResult,
 };

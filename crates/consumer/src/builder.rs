@@ -42,6 +42,11 @@ const CONSUMER_PROPERTIES: &[(&str, &str)] = &[
     ("fetch.wait.max.ms", "100"),
 ];
 
+/// What a transaction needs if its group has no commit, and how to go on.
+const NEEDS_COMMITTED_OFFSETS: &str = "committed offsets, but the group has none in these topics. \
+    If it has run before, Kafka has deleted them: reset them to where it stopped. \
+    If it is new, build the consumer with allow_new_group(true) for this run";
+
 /// Properties that the caller must not set, and what to use instead.
 const RESERVED_PROPERTIES: &[(&str, &str)] = &[
     ("bootstrap.servers", "bootstrap_servers()"),
@@ -71,6 +76,7 @@ pub struct ConsumerBuilder {
     auto_commit_interval: Duration,
     max_records_per_partition: usize,
     transactional_id: Option<String>,
+    allow_new_group: bool,
     properties: BTreeMap<String, String>,
 }
 
@@ -86,6 +92,7 @@ impl ConsumerBuilder {
             auto_commit_interval: Duration::from_secs(5),
             max_records_per_partition: 100,
             transactional_id: None,
+            allow_new_group: false,
             properties: BTreeMap::new(),
         }
     }
@@ -152,9 +159,20 @@ impl ConsumerBuilder {
     /// needs. Each consumer needs its own. If it stays the same after a crash, the first transaction
     /// ends the one that was left open. The [properties](Self::property) also apply to the producer.
     ///
-    /// It needs a group, and cannot be combined with [`auto_commit`](Self::auto_commit).
+    /// It needs a group, and cannot be combined with [`auto_commit`](Self::auto_commit). The
+    /// group's first run also needs [`allow_new_group`](Self::allow_new_group).
     pub fn transactional_id(mut self, id: impl Into<String>) -> Self {
         self.transactional_id = Some(id.into());
+        self
+    }
+
+    /// Sets whether a consumer with a [`transactional_id`](Self::transactional_id) may start although
+    /// its group has no commit in any of its topics. The default is `false`.
+    ///
+    /// A group whose offsets Kafka has expired looks like a new one, but would write its output again
+    /// or skip its backlog. So set this only for the first run, for example from a command-line option.
+    pub fn allow_new_group(mut self, allow: bool) -> Self {
+        self.allow_new_group = allow;
         self
     }
 
@@ -186,6 +204,7 @@ impl ConsumerBuilder {
     /// - [`Error::InconsistentProtocol`]: the members of the group use another assignment strategy.
     ///   Set the property `partition.assignment.strategy` to theirs.
     /// - [`Error::JoinRefused`]: the group is full, for example.
+    /// - [`Error::NotTransactional`]: see [`allow_new_group`](Self::allow_new_group).
     pub async fn build(self) -> Result<Consumer, Error> {
         let settings = self.settings()?;
         let config = self.config();
@@ -214,12 +233,16 @@ impl ConsumerBuilder {
             return Err(Error::TopicNotFound(missing));
         }
         let all = Partitions::all_of(&counts);
+        let needs_commit = self.transactional_id.is_some() && !self.allow_new_group;
         let committed = match &settings.group {
-            Some(group) if settings.offset_reset == OffsetReset::Latest => {
+            Some(group) if needs_commit || settings.offset_reset == OffsetReset::Latest => {
                 committed_partitions(&cluster, &blocking, group, &all).await?
             }
             _ => Partitions::new(),
         };
+        if needs_commit && committed.is_empty() {
+            return Err(Error::NotTransactional(NEEDS_COMMITTED_OFFSETS));
+        }
         let history = GroupHistory {
             committed,
             ..GroupHistory::default()

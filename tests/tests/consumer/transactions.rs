@@ -32,7 +32,11 @@ async fn output_and_offsets_are_committed_together_or_not_at_all() {
         .clone()
         .max_records_per_partition(1)
         .transactional_id(unique("t"));
-    let consumer = transactional.build().await.unwrap();
+    // Kafka shows no difference between this group and one whose offsets it has expired.
+    let refusal = transactional.clone().build().await.err().unwrap();
+    assert!(refusal.to_string().contains("allow_new_group"), "{refusal}");
+    let first_run = transactional.clone().allow_new_group(true);
+    let consumer = first_run.build().await.unwrap();
 
     let mut records = copies(&consumer, &output).await;
     records.push(TransactionRecord::new(name(&output), vec![0; 2 << 20]));
@@ -67,4 +71,6 @@ async fn output_and_offsets_are_committed_together_or_not_at_all() {
         kafka.committed(&group, &input).await.unwrap(),
         [(0, 3)].into()
     );
+    let next_run = transactional.build().await.unwrap();
+    next_run.close().await.unwrap();
 }

@@ -19,6 +19,9 @@ use crate::failover::DEADLINE;
 /// The number of clients of each kind.
 const CLIENTS: usize = 150;
 
+/// A little less than the time that a request with `"timeout_ms": 0` has for all its work.
+const NEARLY_EXPIRED: Duration = Duration::from_millis(4_500);
+
 async fn start_node() -> TestNode {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     node.setup(USE_ONE_PROCESSOR).start().await
@@ -96,11 +99,20 @@ async fn a_busy_node_refuses_the_cause_and_still_finishes_work() {
     client.call(Method::GET, "/livez", ()).await.expect(200);
     queue.ack(&[messages.pop().unwrap()]).await;
 
+    let confirmed = json!(["confirmed"]);
     let refused = eventually(DEADLINE, "a receive is refused", async || {
         let body = json!({"timeout_ms": 0, "ack": [messages.pop().unwrap().receipt]});
-        workers.refusal(queue.post("receive", body).await)
+        let sent_at = Instant::now();
+        let result = queue.post("receive", body).await;
+        // On a loaded machine, its time can end before its turn, or before Kafka has its `ack`.
+        let has_expired = sent_at.elapsed() >= NEARLY_EXPIRED;
+        if has_expired && result.status() == Some(504) {
+            return None;
+        }
+        let refused = workers.refusal(result)?;
+        (!has_expired || refused["ack_results"] == confirmed).then_some(refused)
     });
-    assert_eq!(refused.await["ack_results"], json!(["confirmed"]));
+    assert_eq!(refused.await["ack_results"], confirmed);
 
     let mut position = 1;
     eventually(DEADLINE, "a poll with a commit is refused", async || {

@@ -7,7 +7,7 @@ use serde_json::json;
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{TestTopic, partition_offsets};
-use tokio::time::Instant;
+use tokio::time::interval;
 
 use crate::sessions::cursor::{cursor, read_after};
 
@@ -71,13 +71,21 @@ async fn a_cursor_does_not_wait_for_a_response_that_nobody_takes() {
     connection.post(&path, &body).await;
     assert!(connection.read_at_least(1_000).await);
     let mut next = RawConnection::open(topic.client()).await;
-    let begun = Instant::now();
     next.post(&path, &body).await;
-    assert!(next.read_at_least(1).await);
-    // This is shorter than the time after which an unread response counts as lost.
-    assert!(begun.elapsed() < Duration::from_millis(4_500));
-    let again = next.read_response().await;
+    // At this rate, the first response is neither delivered nor lost for many minutes.
+    let trickling = async {
+        let mut ticks = interval(Duration::from_millis(200));
+        while connection.read_part(1_024).await {
+            ticks.tick().await;
+        }
+    };
+    let again = tokio::select! {
+        again = next.read_response() => again,
+        () = trickling => panic!("the first response has broken off"),
+    };
     assert_eq!(again["records"][0]["offset"], 0);
+    // This is more than all network buffers hold, so the first response was still in flight.
+    assert!(connection.read_at_least(1_000_000).await);
     connection.reset();
     let last = again["cursor"].as_str().expect("a response has a cursor");
     let (rest, _) = read_after(&session, last.to_owned(), 1).await;

@@ -111,6 +111,9 @@ def before_call(context, case, kwargs):
         kwargs["hooks"] = {"response": close_stream}
         if case.query and case.query.get("after"):
             case.query.pop("after")
+    wait = (case.query or {}).get("timeout_ms")
+    if case.path.endswith("/records") and is_time(wait) and WAIT < int(wait) <= LONGEST_WAIT:
+        case.query["timeout_ms"] = WAIT
     if case.path.endswith("/ingest") and case.method.upper() == "GET":
         case.query = {**(case.query or {}), "allow_get": "true"}
     # A schema needs its format, and a cursor cannot be invented. A description cannot

@@ -1,21 +1,26 @@
-//! Serves the documentation on both ports: `/openapi.json` and `/docs`.
+//! Serves the documentation: `/openapi.json` and `/docs` on both ports, and `/openapi-tools.json`.
 
 use std::sync::{Arc, OnceLock};
 
 use actix_web::http::header::{CONTENT_ENCODING, HeaderValue, X_FRAME_OPTIONS};
 use bytes::Bytes;
 use sluice_access::AccessMode;
+use sluice_http::openapi::Document;
 use sluice_http::route::Route;
 use utoipa_swagger_ui::{Config, serve};
 
 use crate::openapi_document;
 use crate::prelude::*;
+use crate::tool_document::tool_document;
 
 pub(crate) static API: ApiDefinition = ApiDefinition::new(
     &[PortKind::Client, PortKind::Admin],
     "documentation",
     &[&OPENAPI, &PAGE, FILE],
 );
+
+pub(crate) static TOOLS_API: ApiDefinition =
+    ApiDefinition::new(&[PortKind::Client], "documentation", &[&TOOLS]);
 
 operation! {
     /// Returns this document, which describes the API of this port in OpenAPI.
@@ -36,21 +41,54 @@ operation! {
 async fn openapi(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     static CLIENT: OnceLock<Bytes> = OnceLock::new();
     static ADMIN: OnceLock<Bytes> = OnceLock::new();
-    let port = request.port();
-    // Whether there are rules does not change while the process runs.
-    let has_access_rules = request.state().access.mode() != AccessMode::Off;
-    let cache = match port {
+    let cache = match request.port() {
         PortKind::Client => &CLIENT,
         PortKind::Admin => &ADMIN,
     };
+    cached_json(cache, || document_of_port(request))
+}
+
+operation! {
+    /// Returns a small part of this document, for agents, gateways and low-code tools.
+    ///
+    /// It has about a dozen requests that end by themselves and need no session.
+    TOOLS: GET "/openapi-tools.json" => serve_here(tools),
+    access: Public,
+    errors: &[],
+    openapi: {
+        operation_id = "openapi_tools",
+        responses((
+            status = 200,
+            description = "The OpenAPI document",
+            body = serde_json::Value,
+            example = json!({"openapi": "3.1.0", "info": {"title": "Sluice", "version": "0.1.0"}, "paths": {}}),
+        )),
+    }
+}
+
+async fn tools(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    static TEXT: OnceLock<Bytes> = OnceLock::new();
+    cached_json(&TEXT, || tool_document(json!(document_of_port(request))))
+}
+
+fn document_of_port(request: &RequestContext) -> Document {
+    let access = &request.state().access;
+    let mut document = openapi_document(request.port(), access.mode() != AccessMode::Off);
+    if access.logins.is_some() {
+        document.add_kafka_logins();
+    }
+    document
+}
+
+/// Creates a document only once. Whether there are rules does not change while the process runs.
+fn cached_json<T: Serialize>(
+    cache: &OnceLock<Bytes>,
+    create: impl FnOnce() -> T,
+) -> Result<Reply, Problem> {
     let text = match cache.get() {
         Some(text) => text.clone(),
         None => {
-            let mut document = openapi_document(port, has_access_rules);
-            if request.state().access.logins.is_some() {
-                document.add_kafka_logins();
-            }
-            let text = serde_json::to_vec(&document).map_err(|error| {
+            let text = serde_json::to_vec(&create()).map_err(|error| {
                 Problem::internal(format!("cannot encode the openapi document: {error}"))
             })?;
             cache.get_or_init(|| Bytes::from(text)).clone()

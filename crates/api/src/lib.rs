@@ -19,6 +19,7 @@
 //! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
+//! tool_document.rs  a small part of that document, for agents
 //! precondition.rs  `If-Match` and `If-None-Match`, for the requests that change something
 //! gaps.rs      how the responses of sessions name records that Kafka has deleted
 //! ```
@@ -55,6 +56,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod tool_document;
 mod topic_admin;
 mod topic_changes;
 mod topic_notice;
@@ -89,6 +91,7 @@ static APIS: &[&ApiDefinition] = &[
     &tickets::API,
     &rest_proxy::V2,
     &rest_proxy::V3,
+    &admin::LAG_API,
     &admin::SCOPED_API,
     &admin::API,
     &queues::ADMIN_API,
@@ -97,6 +100,7 @@ static APIS: &[&ApiDefinition] = &[
     &console::API,
     &health::API,
     &docs::API,
+    &docs::TOOLS_API,
 ];
 
 /// What the client port has in addition if there are access rules: the requests with which a team

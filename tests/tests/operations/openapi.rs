@@ -124,6 +124,19 @@ async fn every_existing_path_is_in_the_description() {
     }
 }
 
+#[tokio::test]
+async fn the_document_for_tools_has_a_part_of_the_requests() {
+    let [(client, document), _] = ports().await;
+    let tools = client.call(Method::GET, "/openapi-tools.json", ()).await;
+    let tools = paths(&tools.expect(200).json);
+    let all = paths(&document);
+    assert!(tools.contains_key("/api/topics/{topic}/request"));
+    assert!(!tools.contains_key("/api/topics/{topic}/stream"));
+    for (path, methods) in &tools {
+        assert!(methods.is_subset(&all[path]), "{path}");
+    }
+}
+
 /// Returns the schema to which a `$ref` leads.
 fn resolve<'d>(document: &'d Value, schema: &'d Value) -> &'d Value {
     match schema["$ref"].as_str() {

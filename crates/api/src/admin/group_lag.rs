@@ -8,7 +8,7 @@ use sluice_kafka::{AclOperation, LagRequest, NeededAcl, NeededResource};
 use sluice_types::Offsets;
 
 use super::groups::group_in_path;
-use super::scope::{Scope, serve_scoped};
+use super::scope::{Scope, serve_scoped_or_open};
 use crate::prelude::*;
 
 operation! {
@@ -17,8 +17,8 @@ operation! {
     /// The group needs no members. With `topics`, it need not exist yet either, so an autoscaler can start its
     /// first consumer.
     ///
-    /// On the client port, it needs the right for the group, and counts only topics that you may read.
-    LAG: GET "/api/groups/{group}/lag" => serve_scoped(measure),
+    /// With access rules, the client port needs the right for the group, and counts only topics that you may read.
+    LAG: GET "/api/groups/{group}/lag" => serve_scoped_or_open(measure),
     access: AdminOrPrincipals(Read),
     errors: &[KAFKA_ERRORS, &[GroupNotFound, TopicNotFound, PartitionUnavailable]],
     query: GroupLagQuery,

@@ -37,7 +37,6 @@ pub(crate) static SCOPED_API: ApiDefinition = ApiDefinition {
         &sessions::END,
         &groups::LIST,
         &groups::DESCRIBE,
-        &group_lag::LAG,
         &delete_group::DELETE,
         &reset_offsets::PREVIEW,
         &reset_offsets::RESET,
@@ -51,6 +50,14 @@ pub(crate) static SCOPED_API: ApiDefinition = ApiDefinition {
 pub(crate) static TEAM_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
     ..SCOPED_API
+};
+
+/// What an autoscaler needs. The client port has it also without access rules, because the admin port is
+/// then closed to other machines.
+pub(crate) static LAG_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Client, PortKind::Admin],
+    routes: &[&group_lag::LAG],
+    ..API
 };
 
 /// The requests that only operators can send.

@@ -71,7 +71,14 @@ pub(super) fn usage_of(method: &str, path: &str, topic: &str) -> (Access, u16, V
     match (method, path) {
         (
             "GET",
-            "/" | "/health" | "/livez" | "/readyz" | "/openapi.json" | "/docs" | "/console",
+            "/"
+            | "/health"
+            | "/livez"
+            | "/readyz"
+            | "/openapi.json"
+            | "/openapi-tools.json"
+            | "/docs"
+            | "/console",
         ) => (Public, 200, json!(null)),
         ("GET", "/api/whoami" | "/api/queues" | "/topics") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
@@ -549,7 +556,7 @@ async fn a_second_principal_learns_nothing_about_the_first_from_any_route() {
         let document = document.expect(200);
         let paths = document["paths"].as_object().unwrap();
         // The examples in the document have the word.
-        for (template, item) in paths.iter().filter(|it| it.0 != "/openapi.json") {
+        for (template, item) in paths.iter().filter(|it| !it.0.starts_with("/openapi")) {
             let mut requests = Vec::new();
             for method in item.as_object().unwrap().keys() {
                 let method = method.to_uppercase();

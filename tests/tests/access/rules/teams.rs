@@ -272,6 +272,19 @@ fn keda_trigger() -> (&'static str, &'static str) {
 }
 
 #[tokio::test]
+async fn keda_reads_the_lag_on_the_client_port_without_access_rules() {
+    let client = TestNode::shared().await.client();
+    let topic = create_topic("billing", 5).await;
+    let (path, field) = keda_trigger();
+    let path = path
+        .replace("billing", &unique("billing-group"))
+        .replace("orders", &topic);
+
+    let lag = client.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(lag[field], 5, "{}", lag.text);
+}
+
+#[tokio::test]
 async fn keda_reads_the_lag_of_a_group_from_before_its_first_commit_down_to_zero() {
     let kafka = TestKafka::shared().await;
     let access = access_file();

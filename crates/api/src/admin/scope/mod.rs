@@ -72,7 +72,29 @@ pub(crate) async fn serve_scoped<I: Input, T: Redact + Serialize>(
     request: RequestContext,
     run: impl AsyncFnOnce(&RequestContext, &Scope, I) -> Result<T, Problem>,
 ) -> Result<Reply, Problem> {
-    let mut scope = Scope::of(&request)?;
+    let scope = Scope::of(&request)?;
+    serve_in_scope(request, scope, run).await
+}
+
+/// Like [`serve_scoped`], but the client port also serves the request without enforced rules. Its response
+/// must have nothing that a caller who may consume in every group could not find out.
+pub(crate) async fn serve_scoped_or_open<I: Input, T: Redact + Serialize>(
+    request: RequestContext,
+    run: impl AsyncFnOnce(&RequestContext, &Scope, I) -> Result<T, Problem>,
+) -> Result<Reply, Problem> {
+    let scope = if request.caller().has_enforced_rules() {
+        Scope::of(&request)?
+    } else {
+        Scope::under_any_rules(&request)
+    };
+    serve_in_scope(request, scope, run).await
+}
+
+async fn serve_in_scope<I: Input, T: Redact + Serialize>(
+    request: RequestContext,
+    mut scope: Scope,
+    run: impl AsyncFnOnce(&RequestContext, &Scope, I) -> Result<T, Problem>,
+) -> Result<Reply, Problem> {
     serve_here(request, async |request: &RequestContext, input: I| {
         scope.ask_kafka(request).await;
         let response = run(request, &scope, input).await?;

@@ -14,6 +14,8 @@ from ._decoding import WithRecords, decode
 from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
 from ._http import EXIT_TIMEOUT, Http
 from ._producer import Producer
+from ._reply import reply_write
+from ._request import DEFAULT_WAIT_MS, Exchange, Request
 from ._runtime import PerLoop
 from ._session import Session
 from ._stop import SIGNALS, Stop
@@ -23,11 +25,14 @@ from ._types import (
     Cancelled,
     ConsumeOptions,
     Message,
+    NewRecord,
     Output,
     Page,
     PageOptions,
     ProduceOptions,
     Record,
+    ReplyOptions,
+    RequestOptions,
     StreamOptions,
     StreamRecord,
     Subscription,
@@ -124,6 +129,27 @@ class AsyncClient:
         """
         results = await self._write(Write.of(topic, records, options))
         return results[0] if isinstance(records, (Mapping, Record)) else results
+
+    async def request(
+        self, topic: str, record: Writable, *, reply_topic: str, **options: Unpack[RequestOptions]
+    ) -> Record:
+        """Writes a record, and returns its reply from `reply_topic`. The record is never stored twice.
+
+        Raises `ReplyTimeoutError` if it is stored, but has no reply within `wait_ms`. Raises `SluiceError` with
+        `outcome_unknown` if the response to the write is lost. With `idempotency_key`, the write is repeated instead.
+        """
+        return await self._request(Request.of(topic, record, reply_topic, options))
+
+    async def wait_for_reply(self, url: str, *, wait_ms: int = DEFAULT_WAIT_MS) -> Record:
+        """Continues the wait of `request`, with the `url` of a `ReplyTimeoutError`. It can raise another one."""
+        return await Exchange(self._http, wait_ms).wait(url)
+
+    async def reply(self, request: Record, record: NewRecord, **options: Unpack[ReplyOptions]) -> Written:
+        """Writes `record` as the reply to a record or a message, to the topic and partition that its headers name.
+
+        Raises `Reject` if `request` lacks these headers. After a lost response, the reply can be stored twice.
+        """
+        return (await self._write(reply_write(request, record, options)))[0]
 
     async def consume(
         self,
@@ -265,6 +291,9 @@ class AsyncClient:
 
     async def _write(self, write: Write) -> list[Written]:
         return await self._producer.get().produce(write)
+
+    async def _request(self, request: Request) -> Record:
+        return await Exchange(self._http, request.wait_ms).send(request)
 
     @contextlib.contextmanager
     def _stoppable(self, *, by_signals: bool) -> Iterator[Stop]:

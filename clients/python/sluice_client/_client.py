@@ -15,6 +15,8 @@ from ._call import Write
 from ._credentials import Secret
 from ._handlers import ASYNC_HANDLER, check_handler, refuse_awaitable, refuse_generator
 from ._loop_thread import LoopThread
+from ._reply import reply_write
+from ._request import DEFAULT_WAIT_MS, Request
 from ._runtime import PerLoop, Threads
 from ._session import Session
 from ._stream import Stream
@@ -25,11 +27,14 @@ from ._types import (
     ClientClosedError,
     ConsumeOptions,
     Message,
+    NewRecord,
     Output,
     Page,
     PageOptions,
     ProduceOptions,
     Record,
+    ReplyOptions,
+    RequestOptions,
     StreamOptions,
     StreamRecord,
     Subscription,
@@ -110,6 +115,19 @@ class Client:
         write = Write.of(topic, records, options)
         results = self._thread().run(partial(self._client._write, write))
         return results[0] if isinstance(records, (Mapping, Record)) else results
+
+    def request(self, topic: str, record: Writable, *, reply_topic: str, **options: Unpack[RequestOptions]) -> Record:
+        """Writes a record, and returns its reply. See `AsyncClient.request`."""
+        return self._run(self._client._request, Request.of(topic, record, reply_topic, options))
+
+    def wait_for_reply(self, url: str, *, wait_ms: int = DEFAULT_WAIT_MS) -> Record:
+        """Continues the wait of `request`. See `AsyncClient.wait_for_reply`."""
+        return self._run(partial(self._client.wait_for_reply, url, wait_ms=wait_ms))
+
+    def reply(self, request: Record, record: NewRecord, **options: Unpack[ReplyOptions]) -> Written:
+        """Writes `record` as the reply to a record or a message. See `AsyncClient.reply`."""
+        write = reply_write(request, record, options)
+        return self._thread().run(partial(self._client._write, write))[0]
 
     def consume(
         self,

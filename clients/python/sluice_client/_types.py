@@ -194,6 +194,29 @@ class ProduceOptions(WriteFormats, total=False):
     """How long the call can take, with all retries. By default 120,000. With 0, it makes one attempt."""
 
 
+class RequestOptions(WriteFormats, total=False):
+    idempotency_key: str
+    """Writes the record only once for all calls with this key, which then get the same reply."""
+    wait_ms: int
+    """How long the call can take, with the write and all retries. By default 30,000."""
+    reply_formats: ReadFormats
+    correlation_header: str
+    """By default `kafka_correlationId`."""
+    reply_topic_header: str
+    """By default `kafka_replyTopic`."""
+
+
+class ReplyOptions(WriteFormats, total=False):
+    correlation_header: str
+    """By default `kafka_correlationId`."""
+    reply_topic_header: str
+    """By default `kafka_replyTopic`."""
+    reply_partition_header: str
+    """By default `kafka_replyPartition`. A request need not have it."""
+    retry_ms: float
+    """As in `produce`."""
+
+
 class ConsumeOptions(ReadFormats, total=False):
     consumer_id: str
     """By default `HOST-PID-RANDOM`. With a stable id, a program that has crashed gets its partitions back at once."""
@@ -223,6 +246,8 @@ class WorkOptions(ReadFormats, total=False):
     """How long a handler can run. It is then aborted, which counts as a failure. By default 30 minutes."""
     stop_timeout_ms: int
     """How long a stop waits for handlers. They are then aborted, which uses no delivery. By default 20,000."""
+    budget_ms: int
+    """Stops the worker after this time. Running handlers finish, and other messages go back without using a delivery."""
     until: Literal["empty"]
     """Returns when no message of the queue is due, in flight or waiting for a retry. Delayed ones do not count."""
     worker: str
@@ -298,6 +323,17 @@ class ProduceError(SluiceError):
         """The result of each record, in the order of the call."""
 
 
+class ReplyTimeoutError(SluiceError):
+    """The request is stored, but its reply has not come in time. The code is `reply_timeout`."""
+
+    def __init__(self, url: str) -> None:
+        detail = "the request is stored, but no reply has come in time. Pass this error's url to wait_for_reply"
+        super().__init__({"code": "reply_timeout", "detail": detail})
+        self.args = (url,)  # for pickle
+        self.url = url
+        """With this, `wait_for_reply` continues the wait, also in another process."""
+
+
 class ClientClosedError(RuntimeError):
     """A call of a client that is closed."""
 
@@ -336,6 +372,7 @@ class RetryLater(Exception):
 
 # The options that the library uses before a node can check them.
 RANGES = {
+    "budget_ms": (1, 43_200_000),
     "concurrency": (1, 1_000),
     "delay_ms": (0, 31_622_400_000),
     "job_timeout_ms": (1, 43_200_000),
@@ -343,6 +380,7 @@ RANGES = {
     "stop_timeout_ms": (0, 43_200_000),
     "timeout_ms": (1_000, 3_600_000),
     "visibility_ms": (1_000, 43_200_000),
+    "wait_ms": (1, 43_200_000),
 }
 
 

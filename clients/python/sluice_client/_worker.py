@@ -4,6 +4,7 @@ Receiving and each kind of request with receipts have at most one request open, 
 """
 
 import asyncio
+import math
 import os
 import socket
 import time
@@ -81,6 +82,7 @@ class Worker:
         self._concurrency: int = request.pop("concurrency", 1)
         self._job_timeout: float = request.pop("job_timeout_ms", 1_800_000) / 1_000
         self._stop_timeout: float = request.pop("stop_timeout_ms", 20_000) / 1_000
+        self._budget_ends_at: float = time.monotonic() + request.pop("budget_ms", math.inf) / 1_000
         until = request.pop("until", None)
         if until not in (None, "empty"):
             raise ValueError(f'until must be "empty", not {until!r}')
@@ -108,7 +110,7 @@ class Worker:
         receiving = asyncio.create_task(self._receive_until_stop(start))
         watching = asyncio.create_task(self._watch())
         warning = asyncio.create_task(warn_of_blocked_loop(self._request["visibility_ms"]))
-        self._tasks = [receiving, watching, warning]
+        self._tasks = [receiving, watching, warning, asyncio.create_task(self._stop_after_budget())]
         await asyncio.wait([receiving])
         await self._until(lambda: not self._running)
 
@@ -130,6 +132,11 @@ class Worker:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for sender in (self._renewals, *self._endings.values()):
             await sender.close()
+
+    async def _stop_after_budget(self) -> None:
+        if self._budget_ends_at < math.inf:
+            await asyncio.sleep(self._budget_ends_at - time.monotonic())
+            self._stop.set()
 
     def _fail(self, error: BaseException) -> None:
         self.failure = self.failure or error
@@ -168,13 +175,18 @@ class Worker:
     async def _receive(self, count: int) -> list[Received]:
         timeout = self._http.poll_timeout(self._request["visibility_ms"])
         wait_ms = EMPTY_CHECK_MS if self._ends_when_empty else poll_wait_ms(timeout)
+        # The end of a job frees the next message of its key, which an interrupted request could lose.
+        is_expecting = self._held and self._request.get("order") == "key"
+        grace = timeout if is_expecting else RECEIVE_GRACE
+        # The last poll ends with the budget, so that it need not be interrupted.
+        if (time_left := max(self._budget_ends_at - time.monotonic(), 0)) < wait_ms / 1_000:
+            wait_ms = math.ceil(time_left * 1_000)
+            grace = time_left + RECEIVE_GRACE
         body = {**self._request, "max_records": count, "timeout_ms": wait_ms}
         if self._names_topics:
             body["topics"] = self._topics
-        # The end of a job frees the next message of its key, which an interrupted request could lose.
-        is_expecting = self._held and self._request.get("order") == "key"
         try:
-            async with self._stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
+            async with self._stop.interrupts(not_before=grace):
                 response = await self._http.call(
                     "POST", f"{self._path}/receive", body, timeout=timeout, shape=WithRecords
                 )

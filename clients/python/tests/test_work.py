@@ -427,3 +427,37 @@ def test_a_handler_that_fails_because_the_client_closes_uses_no_delivery(node, q
     with contextlib.suppress(RuntimeError):
         client.work(queue, handle)
     assert node.receive(queue)["delivery_count"] == 1
+
+
+async def test_after_its_budget_a_worker_finishes_its_job_and_returns_the_others(node, queue):
+    node.configure(queue, max_deliveries=1)
+    node.write(queue, [1])
+    wait_until(lambda: node.http.get(f"/api/queues/{queue}").json()["depth"] == 1)
+    handled = []
+    ends_at = time.monotonic() + 3
+
+    async def delay_second_response(_):
+        if len(network.bodies("receive")) == 1:
+            return None
+        node.write(queue, [2])
+        message = node.receive(queue)
+        await until(lambda: time.monotonic() > ends_at + 0.2)
+        return httpx2.Response(200, json={"messages": [message]})
+
+    async def handle(message):
+        handled.append(message.value)
+        await until(lambda: network.bodies("release"))
+
+    network = Network(receive=delay_second_response)
+    async with AsyncClient(node.url, transport=network) as client:
+        await client.work(queue, handle, budget_ms=3_000, concurrency=2)
+    assert handled == [1]
+    assert len(receipts(network, "ack")) == 1
+    assert node.receive(queue)["value"] == 2
+
+
+def test_an_idle_worker_ends_with_its_budget(node, queue):
+    network = Network()
+    with Client(node.url, transport=network) as client:
+        client.work(queue, print, budget_ms=500)
+    assert max(body["timeout_ms"] for body in network.bodies("receive")) <= 500

@@ -3,6 +3,8 @@ import { Http } from "./http.js";
 import * as rules from "./options.js";
 import { Producer } from "./producer.js";
 import { decode, placeOf } from "./records.js";
+import { addressReply } from "./reply.js";
+import { Exchange } from "./request.js";
 import { setTimeout } from "./runtime.js";
 import { Session } from "./session.js";
 import { Stop, setBySignals } from "./stop.js";
@@ -19,10 +21,14 @@ import type {
   Page,
   PageOptions,
   ProduceOptions,
+  ReceivedRequest,
+  ReplyOptions,
+  RequestOptions,
   StreamOptions,
   StreamRecord,
   Subscription,
   TransformOptions,
+  WaitOptions,
   WorkOptions,
   Written,
 } from "./types.js";
@@ -91,6 +97,35 @@ export class Client {
     rules.check(options, rules.PRODUCE);
     const results = await this.producer.produce(topic, records, options);
     return Array.isArray(records) ? results : results[0];
+  }
+
+  /**
+   * Writes a record, and returns its reply from `reply_topic`. The record is never stored twice.
+   * @throws {ReplyTimeoutError} if it is stored, but has no reply within `wait_ms`.
+   * @throws {SluiceError} with `outcome_unknown` if the response to the write is lost. With `idempotency_key`, the
+   * write is repeated instead.
+   */
+  async request<Value = Json>(topic: string, record: NewRecord, options: RequestOptions): Promise<KafkaRecord<Value>> {
+    rules.check(options, rules.REQUEST);
+    rules.check(options.reply_formats ?? {}, rules.READ_FORMATS);
+    return new Exchange(this.http, options).send(topic, record, options);
+  }
+
+  /** Continues the wait of `request`, with the `url` of a `ReplyTimeoutError`. It can throw another one. */
+  async waitForReply<Value = Json>(url: string, options: WaitOptions = {}): Promise<KafkaRecord<Value>> {
+    rules.check(options, rules.WAIT);
+    return new Exchange(this.http, options).wait(url);
+  }
+
+  /**
+   * Writes `record` as the reply to a record or a message, to the topic and partition that its headers name. After a
+   * lost response, the reply can be stored twice.
+   * @throws {Reject} if `request` lacks these headers.
+   */
+  async reply(request: ReceivedRequest, record: NewRecord, options: ReplyOptions = {}): Promise<Written> {
+    rules.check(options, rules.REPLY);
+    const [written] = await this.producer.produce(...addressReply(request, record, options));
+    return written as Written;
   }
 
   /**

@@ -41,6 +41,21 @@ export class ProduceError extends SluiceError {
   }
 }
 
+/** The request is stored, but its reply has not come in time. The code is `reply_timeout`. */
+export class ReplyTimeoutError extends SluiceError {
+  override name = "ReplyTimeoutError";
+
+  /** @param url With this, `waitForReply` continues the wait, also in another process. */
+  constructor(
+    readonly url: string,
+    cause?: unknown,
+  ) {
+    const detail = "the request is stored, but no reply has come in time. Pass this error's url to waitForReply";
+    super({ code: "reply_timeout", detail });
+    if (cause) this.cause = cause;
+  }
+}
+
 /** `consume` or `transform` has failed on this record, which is not committed. `cause` says why. */
 export class RecordError extends Error {
   override name = "RecordError";

@@ -2,18 +2,19 @@
 
 import type * as types from "./types.js";
 
+const REQUIRED = ["group", "reply_topic"];
 const ANY = "any";
 /** A range or a list is for options that a request does not carry unchanged, so that the node cannot check them. */
 type Rule = typeof ANY | { min: number; max: number } | string[];
 type Rules<Options> = { [Name in keyof Required<Options>]: Rule };
 
-const READ: Rules<types.ReadOptions> = {
+export const READ_FORMATS: Rules<Omit<types.ReadOptions, "signal">> = {
   key_format: ANY,
   value_format: ANY,
   protobuf_names: ANY,
   protobuf_defaults: ANY,
-  signal: ANY,
 };
+const READ: Rules<types.ReadOptions> = { ...READ_FORMATS, signal: ANY };
 export const CLIENT: Rules<types.ClientOptions> = {
   user: ANY,
   password: ANY,
@@ -39,6 +40,24 @@ export const PRODUCE: Rules<types.ProduceOptions> = {
   retry_ms: ANY,
   signal: ANY,
 };
+export const WAIT: Rules<types.WaitOptions> = { wait_ms: { min: 1, max: 43_200_000 }, signal: ANY };
+export const REQUEST: Rules<types.RequestOptions> = {
+  ...WRITE,
+  ...WAIT,
+  reply_topic: ANY,
+  idempotency_key: ANY,
+  reply_formats: ANY,
+  correlation_header: ANY,
+  reply_topic_header: ANY,
+};
+export const REPLY: Rules<types.ReplyOptions> = {
+  ...WRITE,
+  retry_ms: ANY,
+  signal: ANY,
+  correlation_header: ANY,
+  reply_topic_header: ANY,
+  reply_partition_header: ANY,
+};
 export const CONSUME: Rules<types.ConsumeOptions> = {
   ...READ,
   group: ANY,
@@ -62,6 +81,7 @@ export const WORK: Rules<types.WorkOptions> = {
   visibility_ms: ANY,
   job_timeout_ms: { min: 1, max: 43_200_000 },
   stop_timeout_ms: { min: 0, max: 43_200_000 },
+  budget_ms: { min: 1, max: 43_200_000 },
   until: ["empty"],
   worker: ANY,
 };
@@ -94,8 +114,8 @@ export const PAGE: Rules<types.PageOptions> = {
 };
 
 export function check(options: object, rules: { [name: string]: Rule }): void {
-  if ("group" in rules && !(options as types.ConsumeOptions | undefined)?.group) {
-    throw new TypeError("the option group is required");
+  for (const name of REQUIRED) {
+    if (name in rules && !(options as types.Json)?.[name]) throw new TypeError(`the option ${name} is required`);
   }
   for (const [name, value] of Object.entries(options)) {
     if (!Object.hasOwn(rules, name)) {

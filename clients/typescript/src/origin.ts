@@ -16,6 +16,7 @@ const ORIGIN = Symbol("origin");
 /** Parses the body of a response. The texts of its records are searched only if one of them is written back. */
 export function parseResponse(text: string): Json {
   let response = JSON.parse(text);
+  if (response?.reply) return { ...response, reply: parseRecord(memberOf(text, "reply")) };
   const name = response?.records ? "records" : "messages";
   if (!Array.isArray(response?.[name])) return response;
   if (mayHaveLongInteger(text)) response = parse(text);
@@ -27,7 +28,7 @@ export function parseResponse(text: string): Json {
   return response;
 }
 
-/** Parses the data of a stream's event. */
+/** Parses one record, such as the data of a stream's event. */
 export function parseRecord(text: string): Json {
   const record = parse(text);
   record[SOURCE] = new Source(text);

@@ -106,7 +106,7 @@ export class Producer {
   }
 }
 
-function checkKey({ idempotency_key: key, exactly_once, resend_unknown }: ProduceOptions): void {
+export function checkKey({ idempotency_key: key, exactly_once, resend_unknown }: ProduceOptions): void {
   if (key === undefined) return;
   if (exactly_once || resend_unknown) {
     throw new TypeError("idempotency_key already decides about retries: leave out exactly_once and resend_unknown");

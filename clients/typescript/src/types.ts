@@ -148,6 +148,36 @@ export interface ProduceOptions extends WriteFormats {
   signal?: AbortSignal;
 }
 
+export interface WaitOptions {
+  /** How long the call can take, with the write and all retries. By default 30,000. */
+  wait_ms?: number;
+  /** Ends the call, which then throws the signal's reason. The request may be stored. */
+  signal?: AbortSignal;
+}
+
+export interface RequestOptions extends WriteFormats, WaitOptions {
+  reply_topic: string;
+  /** Writes the record only once for all calls with this key, which then get the same reply. */
+  idempotency_key?: string;
+  reply_formats?: Omit<ReadOptions, "signal">;
+  /** By default `kafka_correlationId`. */
+  correlation_header?: string;
+  /** By default `kafka_replyTopic`. */
+  reply_topic_header?: string;
+}
+
+/** A record or a message to which a program replies. */
+export type ReceivedRequest = Pick<RecordFields, "topic" | "partition" | "offset" | "headers">;
+
+export interface ReplyOptions extends WriteFormats, Pick<ProduceOptions, "retry_ms" | "signal"> {
+  /** By default `kafka_correlationId`. */
+  correlation_header?: string;
+  /** By default `kafka_replyTopic`. */
+  reply_topic_header?: string;
+  /** By default `kafka_replyPartition`. A request need not have it. */
+  reply_partition_header?: string;
+}
+
 /** The topics whose whole name matches a regular expression, including those that are created later. */
 export interface TopicPattern {
   /** For example `orders-.*`. The node evaluates it, so it cannot have lookarounds or backreferences. */
@@ -194,6 +224,8 @@ export interface WorkOptions extends ReadOptions {
   job_timeout_ms?: number;
   /** How long a stop waits for running handlers. After that, their messages are given back. By default 20,000. */
   stop_timeout_ms?: number;
+  /** Stops the worker after this time. Running handlers finish, and other messages go back without using a delivery. */
+  budget_ms?: number;
   /** Returns when no message of the queue is due, in flight or waiting for a retry. Delayed ones do not count. */
   until?: "empty";
   /** The name under which operators see this worker, 1 to 100 characters. By default `HOST:PID`. */

@@ -59,6 +59,8 @@ export class Worker {
   private readonly path: string;
   private readonly concurrency: number;
   private readonly visibilityMs: number;
+  /** A time of `performance.now()`. */
+  private readonly budgetEndsAt: number;
   private readonly receiveFields: object;
   /** The topics to name in the next `receive`. */
   private topics?: string[];
@@ -83,11 +85,12 @@ export class Worker {
     private readonly handler: (message: Message) => unknown,
     private readonly options: WorkOptions,
   ) {
-    const { signal, topics, concurrency = 1, job_timeout_ms, stop_timeout_ms, until, ...others } = options;
+    const { signal, topics, concurrency = 1, job_timeout_ms, stop_timeout_ms, budget_ms, until, ...others } = options;
     const { visibility_ms = 30_000, value_format = "json", worker = defaultName() } = others;
     this.path = `/api/queues/${encodeURIComponent(queue)}`;
     this.concurrency = concurrency;
     this.visibilityMs = visibility_ms;
+    this.budgetEndsAt = performance.now() + (budget_ms ?? Infinity);
     this.receiveFields = { ...others, visibility_ms, value_format, worker };
     this.topics = this.namedTopics();
     const settings = {
@@ -117,7 +120,10 @@ export class Worker {
       stopTimer = setTimeout(() => this.giveBackRunning(), this.options.stop_timeout_ms ?? STOP_TIMEOUT_MS);
       this.wake();
     });
+    const { budget_ms } = this.options;
+    const budgetTimer = budget_ms ? setTimeout(this.stop.set, budget_ms) : undefined;
     await this.receiveUntilStop().catch(this.fail);
+    clearTimeout(budgetTimer);
     await this.until(() => !this.running.size);
     clearTimeout(stopTimer);
     const exitTimer = setTimeout(() => this.exit.abort(), EXIT_TIMEOUT_MS);
@@ -160,13 +166,17 @@ export class Worker {
   private async receive(count: number): Promise<Json[]> {
     const { topics } = this;
     const timeout = this.http.pollTimeout(this.visibilityMs);
-    const timeout_ms = this.options.until ? EMPTY_CHECK_MS : pollWait(timeout);
+    const fullWait = this.options.until ? EMPTY_CHECK_MS : pollWait(timeout);
+    // The last poll ends with the budget, so that it need not be interrupted.
+    const timeout_ms = Math.min(fullWait, Math.max(Math.ceil(this.budgetEndsAt - performance.now()), 0));
     const body = { ...this.receiveFields, topics, max_records: count, timeout_ms };
     const send = (signal: AbortSignal) => this.http.call("POST", `${this.path}/receive`, { body, timeout, signal });
     // The end of a job frees the next message of its key, which an interrupted request could lose.
     const isExpecting = this.held.size > 0 && this.options.order === "key";
+    const usualGrace = isExpecting ? timeout : RECEIVE_GRACE_MS;
+    const grace = timeout_ms < fullWait ? timeout_ms + RECEIVE_GRACE_MS : usualGrace;
     try {
-      const response = await this.stop.interrupts(send, isExpecting ? timeout : RECEIVE_GRACE_MS);
+      const response = await this.stop.interrupts(send, grace);
       // The queue exists, and an operator may change its topics.
       this.topics = undefined;
       return response?.messages ?? [];

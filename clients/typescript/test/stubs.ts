@@ -1,6 +1,6 @@
 // Only the compiler looks at this.
 
-import type { Client, NewRecord, Written } from "sluice-client";
+import { type Client, fakeMessage, type NewRecord, type Written } from "sluice-client";
 
 type Producer = Pick<Client, "produce">;
 const written: Written = { partition: 0, offset: 0, timestamp: 0 };
@@ -23,4 +23,18 @@ export async function callsKeepTheirTypes(client: Client) {
   await client.produce("a", { value: 1, delay: 1 });
   // @ts-expect-error: it is not an array
   return [one.offset, several[0].offset, one.length];
+}
+
+export const backend: Pick<Client, "request" | "reply"> = {
+  request: async () => fakeMessage(),
+  reply: async () => written,
+};
+
+export async function repliesKeepTheirTypes(client: Client) {
+  await client.work("a", (message) => client.reply(message, { value: 1 }));
+  await client.consume("a", (record) => client.reply(record, { value: 1 }), { group: "a" });
+  // @ts-expect-error: `reply_topic` is missing
+  await client.request("a", { value: 1 }, {});
+  const reply = await client.request<{ accepted: boolean }>("a", { value: 1 }, { reply_topic: "b" });
+  return reply.value_error === undefined && reply.value?.accepted;
 }

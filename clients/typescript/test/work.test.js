@@ -32,6 +32,30 @@ async function deadLetterDetails(queue, count) {
 }
 
 describe("work", { concurrency: 4 }, () => {
+  test("after its budget, a worker finishes its job and returns the others", async (t) => {
+    const queue = await newQueue([1], { max_deliveries: 1 });
+    await until("the queue has its message", async () => (await api("GET", `/api/queues/${queue}`)).depth === 1);
+    const spy = new Spy(t);
+    const handled = [];
+    const endsAt = performance.now() + 3_000;
+    spy.intercept = async ({ kind, body }) => {
+      if (kind !== "receive" || !handled.length) return;
+      await api("POST", `/api/topics/${queue}/produce`, { records: [{ value: 2 }] });
+      const received = await api("POST", `/api/queues/${queue}/receive`, body);
+      await until("the budget is used up", () => performance.now() > endsAt + 50);
+      return Response.json(received);
+    };
+    const handle = async ({ value }) => {
+      handled.push(value);
+      await until("a message is returned", () => spy.bodies("release").length);
+    };
+    await spy.client.work(queue, handle, { budget_ms: 3_000, concurrency: 2 });
+    assert.deepEqual(handled, [1]);
+    assert.equal(spy.acknowledged().length, 1);
+    await new Spy(t).client.work(queue, ({ value }) => handled.push(value), { until: "empty" });
+    assert.deepEqual(handled, [1, 2]);
+  });
+
   test("jobs share acknowledgements and renewals, and at most `concurrency` run", async (t) => {
     const queue = await newQueue(range(1_000));
     const spy = new Spy(t);

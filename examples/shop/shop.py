@@ -1,7 +1,19 @@
 import asyncio
 import os
+from functools import partial
 
-from sluice_client import AsyncClient
+from sluice_client import AsyncClient, Reject
+
+IN_STOCK = ("Teapot", "Green tea", "Two cups")
+
+
+async def answer_order(sluice, order):
+    # The customer names the reply topic, and must not make the shop write to `purchases`.
+    if order.headers.get("kafka_replyTopic") != "answers":
+        raise Reject("the reply topic must be answers")
+    is_accepted = order.value in IN_STOCK
+    print(f"{order.key} orders {order.value}: {'accepted' if is_accepted else 'sold out'}", flush=True)
+    await sluice.reply(order, {"key": order.key, "value": {"item": order.value, "accepted": is_accepted}})
 
 
 def to_purchase(payment):
@@ -19,6 +31,7 @@ async def send_mail(purchase):
 async def main():
     async with AsyncClient(os.environ["SLUICE_URL"]) as sluice:
         await asyncio.gather(
+            sluice.work("checkouts", partial(answer_order, sluice), topics="checkouts", order="key", concurrency=8),
             sluice.transform("payments", to_purchase, group="shop", auto_offset_reset="earliest"),
             sluice.work("mails", send_mail, topics="purchases", order="key", concurrency=8),
         )

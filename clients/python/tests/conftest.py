@@ -11,7 +11,7 @@ import httpx2
 import pytest
 from support import DEADLINE, Node, wait_until
 
-TOPICS = [f"test-{number}" for number in range(100)]
+TOPICS = [f"test-{number}" for number in range(150)]
 
 
 @pytest.fixture(scope="session")

@@ -64,6 +64,57 @@ async fn only_the_next_sequence_number_is_written() {
     expect_values(topic.kafka(), topic.name(), &["1", "2", "3"]).await;
 }
 
+#[tokio::test]
+async fn waiting_writers_share_transactions_and_a_refused_one_aborts_no_other() {
+    const WRITERS: usize = 128;
+    // No other node may fence this one.
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_KAFKA__TRANSACTION_PREFIX", unique("sluice"));
+    let node = node.start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[("max.message.bytes", "2000")]).await;
+    let client = topic.client();
+    let write = async |number: usize| {
+        let writer = &format!("w{number}");
+        let mut wrong = numbered(&topic, writer, 1);
+        let code = match number {
+            50 => {
+                wrong["sequence"] = json!(2);
+                Some("out_of_sequence")
+            }
+            // Only Kafka can tell that this one is too large.
+            70 => {
+                wrong["records"][0]["value"] = json!("x".repeat(1980));
+                Some("record_too_large")
+            }
+            90 => {
+                wrong["records"][0]["topic"] = json!(unique("missing"));
+                Some("topic_not_found")
+            }
+            _ => None,
+        };
+        if code.is_some() {
+            assert_eq!(transaction(client, wrong).await.code(), code);
+        }
+        let mut body = numbered(&topic, writer, 1);
+        body["records"][0]["value"] = json!(number);
+        let written = transaction(client, body.clone()).await.expect(200);
+        assert_eq!(outcome(client, body).await, "repeated");
+        (written["offsets"][0]["offset"].as_i64().unwrap(), number)
+    };
+    let mut confirmed = join_all((0..WRITERS).map(write)).await;
+    confirmed.sort_unstable();
+
+    let stored = topic.kafka().read_all_uncommitted(topic.name()).await;
+    let stored = stored.unwrap();
+    let stored = stored
+        .iter()
+        .map(|it| (it.offset, it.text().parse().unwrap()));
+    assert_eq!(Vec::<(i64, usize)>::from_iter(stored), confirmed);
+    // The end of each transaction takes an offset too.
+    let ends = topic.kafka().end_offsets(topic.name()).await.unwrap();
+    assert!(ends[&0] < 7 * WRITERS as i64 / 4, "{ends:?}");
+}
+
 /// These nodes know nothing of each other, and keep nothing when they end.
 #[tokio::test]
 async fn kafka_alone_recognises_a_repetition() {

@@ -8,8 +8,8 @@
 //!   OffsetFetch ─▶ decide ─┬─▶ records, new offsets ─▶ same broker? ─▶ commit
 //!                          └─▶ an unchanged offset ──▶ same broker? ─▶ abort
 //! ```
+//! Several groups can share these two transactions. Each is checked at its own coordinator.
 
-use std::borrow::Borrow;
 use std::time::Duration;
 
 use rdkafka::consumer::ConsumerGroupMetadata;
@@ -79,6 +79,65 @@ pub struct ConditionalResult {
     pub(crate) written: Option<Vec<RecordMetadata>>,
 }
 
+/// Records that are written only if their commit has offsets.
+pub(super) struct ConditionalWrite<'a> {
+    pub(super) records: Vec<&'a TransactionRecord>,
+    pub(super) commit: &'a ConditionalCommit,
+}
+
+/// What the committed offsets of its group mean for a write.
+struct Decision<'a> {
+    write: ConditionalWrite<'a>,
+    commits: Commits,
+    /// The offsets that follow the commits; none if nothing may be written.
+    offsets: Commits,
+    /// The broker that has returned the commits; `None` if they were known.
+    read_at: Option<i32>,
+}
+
+impl Decision<'_> {
+    fn is_allowed(&self) -> bool {
+        !self.offsets.is_empty()
+    }
+
+    /// Returns the offsets for the transaction of the write. If that is not allowed, it is an
+    /// unchanged one, for a transaction that is aborted.
+    fn group_offsets(&self) -> Result<GroupOffsets<'_>, Failure> {
+        let commit = self.write.commit;
+        if self.is_allowed() {
+            return Ok(GroupOffsets {
+                group: &commit.group,
+                member: commit.member.as_ref(),
+                offsets: commit_list(&self.offsets)?,
+            });
+        }
+        let start = OffsetAndMetadata {
+            offset: Offset::ZERO,
+            metadata: String::new(),
+        };
+        let unread = commit.partitions.iter().map(|at| (at, &start));
+        let first = self.commits.iter().chain(unread).take(1);
+        let offsets = commit_list(&first.map(|(at, it)| (at, it.clone())).collect())?;
+        Ok(GroupOffsets {
+            group: &commit.group,
+            member: None,
+            offsets,
+        })
+    }
+
+    /// Returns the result after the commit. It takes its own records' positions from `positions`.
+    fn into_result(
+        self,
+        positions: &mut impl Iterator<Item = RecordMetadata>,
+    ) -> ConditionalResult {
+        let count = self.write.records.len();
+        let written = self.is_allowed().then(|| positions.take(count).collect());
+        let mut commits = self.commits;
+        commits.append(self.offsets);
+        ConditionalResult { commits, written }
+    }
+}
+
 impl TransactionalProducer {
     /// Writes the records and commits the offsets, all or nothing, if there are offsets to commit.
     pub(super) fn run_conditional(
@@ -87,7 +146,10 @@ impl TransactionalProducer {
         commit: &ConditionalCommit,
         deadline: Deadline,
     ) -> Result<ConditionalResult, Failure> {
-        self.run_conditional_with(records, commit, deadline, |_, _| Ok(()))
+        let records = records.iter().collect();
+        let writes = vec![ConditionalWrite { records, commit }];
+        let mut results = self.run_conditionals(writes, deadline, |_, _| Ok(()))?;
+        Ok(results.remove(0))
     }
 
     /// Keeps the result of a commit [without members](ConditionalCommit::without_members), which
@@ -100,47 +162,66 @@ impl TransactionalProducer {
         self.known_commits.insert(commit.group, commits);
     }
 
-    /// Like [`run_conditional`](Self::run_conditional), and commits only if `before_commit`
-    /// succeeds. That gets the positions of the records, and its deadline.
-    pub(super) fn run_conditional_with(
+    /// Like [`run_conditional`](Self::run_conditional), for writes with different groups, and returns
+    /// the result of each. Those that are allowed share one transaction, which is committed only if
+    /// `before_commit` succeeds. That gets the positions of their records, and its deadline.
+    pub(super) fn run_conditionals(
         &self,
-        records: &[impl Borrow<TransactionRecord>],
-        commit: &ConditionalCommit,
+        writes: Vec<ConditionalWrite<'_>>,
         deadline: Deadline,
         before_commit: impl FnOnce(&[RecordMetadata], Deadline) -> Result<(), Error>,
-    ) -> Result<ConditionalResult, Failure> {
+    ) -> Result<Vec<ConditionalResult>, Failure> {
         let step = step_deadline(deadline);
-        let (mut commits, mut offsets) = match commit.known.clone() {
-            Some(mut known) => {
-                let offsets = (commit.decide)(&mut known)?;
-                (known, offsets)
+        let mut decisions = Vec::new();
+        for write in writes {
+            decisions.push(self.decide(write, step)?);
+        }
+        let (allowed, unchanged): (Vec<_>, Vec<_>) =
+            decisions.iter().partition(|it| it.is_allowed());
+        if !unchanged.is_empty() {
+            self.begin_and_send(&[], step, || self.send_decided(&unchanged, step))?;
+            self.abort(step)?;
+        }
+        let mut positions = Vec::new();
+        if !allowed.is_empty() {
+            let records = allowed.iter().flat_map(|it| &it.write.records);
+            let records = Vec::from_iter(records.copied());
+            positions =
+                self.begin_and_send(&records, step, || self.send_decided(&allowed, step))?;
+            before_commit(&positions, step)?;
+            self.commit(deadline)?;
+        }
+        let mut positions = positions.into_iter();
+        let decisions = decisions.into_iter();
+        Ok(decisions.map(|it| it.into_result(&mut positions)).collect())
+    }
+
+    fn decide<'a>(
+        &self,
+        write: ConditionalWrite<'a>,
+        step: Deadline,
+    ) -> Result<Decision<'a>, Failure> {
+        let commit = write.commit;
+        if let Some(mut commits) = commit.known.clone() {
+            let offsets = (commit.decide)(&mut commits)?;
+            if !offsets.is_empty() {
+                return Ok(Decision {
+                    write,
+                    commits,
+                    offsets,
+                    read_at: None,
+                });
             }
-            None => Default::default(),
-        };
-        let needs_read = offsets.is_empty();
-        if needs_read {
-            commits = self.read_commits(commit, step)?;
-            offsets = (commit.decide)(&mut commits)?;
         }
-        if offsets.is_empty() {
-            self.confirm_read(commit, &commits, step)?;
-            let written = None;
-            return Ok(ConditionalResult { commits, written });
-        }
-        let sent = GroupOffsets {
-            group: &commit.group,
-            member: commit.member.as_ref(),
-            offsets: commit_list(&offsets)?,
-        };
-        let positions = self.begin_and_send(records, Some(&sent), step)?;
-        if needs_read {
-            self.check_coordinator(step)?;
-        }
-        before_commit(&positions, step)?;
-        self.commit(deadline)?;
-        commits.append(offsets);
-        let written = Some(positions);
-        Ok(ConditionalResult { commits, written })
+        let mut commits = self.read_commits(commit, step)?;
+        let offsets = (commit.decide)(&mut commits)?;
+        let broker = self.last_read_at().ok_or_else(coordinator_changed)?;
+        Ok(Decision {
+            write,
+            commits,
+            offsets,
+            read_at: Some(broker),
+        })
     }
 
     /// Reads the committed offsets, and waits while a transaction with some of them is open.
@@ -173,37 +254,23 @@ impl TransactionalProducer {
         }
     }
 
-    /// Checks that the commits that were read are current, with a transaction that is aborted.
-    fn confirm_read(
-        &self,
-        commit: &ConditionalCommit,
-        commits: &Commits,
-        step: Deadline,
-    ) -> Result<(), Failure> {
-        let start = OffsetAndMetadata {
-            offset: Offset::ZERO,
-            metadata: String::new(),
-        };
-        let unread = commit.partitions.iter().map(|at| (at, &start));
-        let first = commits.iter().chain(unread).take(1);
-        let sent = GroupOffsets {
-            group: &commit.group,
-            member: None,
-            offsets: commit_list(&first.map(|(at, it)| (at, it.clone())).collect())?,
-        };
-        let no_records: &[TransactionRecord] = &[];
-        self.begin_and_send(no_records, Some(&sent), step)?;
-        self.check_coordinator(step)?;
-        self.abort(step)
-    }
-
-    /// Checks that the broker that has accepted the offsets is the one that was read. After a long
-    /// time, it could have been outdated then, and have become the coordinator again.
-    fn check_coordinator(&self, step: Deadline) -> Result<(), Failure> {
-        if self.has_read_and_written_at_one_broker() && !step.remaining().is_zero() {
-            return Ok(());
+    /// Sends the offsets of each group, and checks that the broker that has accepted them is the one
+    /// that was read. After a long time, it could have been outdated then, and have become the
+    /// coordinator again.
+    fn send_decided(&self, decisions: &[&Decision<'_>], step: Deadline) -> Result<(), Failure> {
+        for decision in decisions {
+            self.send_offsets(&decision.group_offsets()?, step)?;
+            if let Some(broker) = decision.read_at
+                && (self.last_written_at() != Some(broker) || step.remaining().is_zero())
+            {
+                return Err(coordinator_changed());
+            }
         }
-        let why = "the coordinator of the group has changed".to_owned();
-        Err(Failure::Temporary(Error::KafkaUnavailable(why)))
+        Ok(())
     }
+}
+
+fn coordinator_changed() -> Failure {
+    let why = "the coordinator of the group has changed".to_owned();
+    Failure::Temporary(Error::KafkaUnavailable(why))
 }

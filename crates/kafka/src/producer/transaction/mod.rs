@@ -3,9 +3,13 @@
 //! ```text
 //!   transactions.rs  checks and serializes all records first; has a pool for each Kafka user
 //!   writer.rs        stores the sequence number of a writer together with its records
-//!   keys/            lets the requests with idempotency keys share transactions
+//!   writer_queue.rs  serves the writers that have the same transactional id
+//!   keys/            writes a request with an idempotency key once
+//!   queue.rs         lets the waiting requests of writers or keys share a transaction
+//!   known_topics.rs  the limits of a queue's topics
+//!   limits.rs        what a topic accepts, so that no request aborts the records of another
 //!   pool.rs          lends a producer to each transaction, repeats it, replaces failed producers
-//!   conditional.rs   runs a transaction only if the committed offsets of a group allow it
+//!   conditional.rs   runs a transaction only if the committed offsets of groups allow it
 //!   producer.rs      runs one transaction with librdkafka
 //! ```
 //! `member/transaction.rs` decides whether a group member may commit its offsets in a transaction.
@@ -16,10 +20,14 @@
 
 mod conditional;
 mod keys;
+mod known_topics;
+mod limits;
 mod pool;
 mod producer;
+mod queue;
 mod transactions;
 mod writer;
+mod writer_queue;
 
 pub(crate) use conditional::Commits;
 pub use conditional::{ConditionalCommit, ConditionalResult};

@@ -5,7 +5,6 @@
 //! an EndTxn would commit half of the next transaction, and a TxnOffsetCommit would replace its
 //! offsets. So a producer that has lost such a response runs no further transaction.
 
-use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -192,10 +191,14 @@ impl TransactionalProducer {
         self.client.context().responses.lock().is_one_lost
     }
 
-    /// Returns whether one broker has responded to the last OffsetFetch and TxnOffsetCommit.
-    pub(super) fn has_read_and_written_at_one_broker(&self) -> bool {
-        let responses = self.client.context().responses.lock();
-        responses.read_at.is_some() && responses.read_at == responses.written_at
+    /// Returns the broker that has responded to the last OffsetFetch.
+    pub(super) fn last_read_at(&self) -> Option<i32> {
+        self.client.context().responses.lock().read_at
+    }
+
+    /// Returns the broker that has responded to the last TxnOffsetCommit.
+    pub(super) fn last_written_at(&self) -> Option<i32> {
+        self.client.context().responses.lock().written_at
     }
 
     /// Writes the records, all or none.
@@ -204,29 +207,29 @@ impl TransactionalProducer {
         records: &[TransactionRecord],
         deadline: Deadline,
     ) -> Result<Vec<RecordMetadata>, Failure> {
-        let written = self.begin_and_send(records, None, step_deadline(deadline))?;
+        let records = Vec::from_iter(records);
+        let written = self.begin_and_send(&records, step_deadline(deadline), || Ok(()))?;
         self.commit(deadline).map(|()| written)
     }
 
     /// Begins a transaction, and waits until Kafka has acknowledged its records and offsets.
     pub(super) fn begin_and_send(
         &self,
-        records: &[impl Borrow<TransactionRecord>],
-        offsets: Option<&GroupOffsets<'_>>,
+        records: &[&TransactionRecord],
         step: Deadline,
+        send_offsets: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<Vec<RecordMetadata>, Failure> {
-        let records: &Vec<&TransactionRecord> = &records.iter().map(Borrow::borrow).collect();
         let client = &self.client;
         let began = client.begin_transaction().map_err(cause);
         began.map_err(|cause| self.classify(cause))?;
         self.send_records(records);
-        let sent = offsets.map_or(Ok(()), |offsets| self.send_offsets(offsets, step));
+        let sent = send_offsets();
         let reports = client.context().wait_for_reports(step);
         // The error of a call can hide its cause, so the records are looked at first.
         if let Some(refusal) = find_refusal(records, &reports, &client.user) {
             return Err(refusal);
         }
-        sent.map_err(|cause| self.classify(cause))?;
+        sent?;
         let written: Option<Vec<_>> = reports.into_iter().map(|report| report?.ok()).collect();
         let Some(written) = written else {
             // This call fails, and returns the error that has ended the transaction, if any.
@@ -291,19 +294,21 @@ impl TransactionalProducer {
         }
     }
 
-    fn send_offsets(
+    /// Adds the offsets of a group to the open transaction.
+    pub(super) fn send_offsets(
         &self,
         offsets: &GroupOffsets<'_>,
         step: Deadline,
-    ) -> Result<(), (Code, String)> {
+    ) -> Result<(), Failure> {
         let producer = &self.client;
         let wait = step.remaining();
-        match offsets.member {
+        let sent = match offsets.member {
             Some(member) => producer
                 .send_offsets_to_transaction(&offsets.offsets, member, wait)
                 .map_err(cause),
             None => client::send_offsets(producer.client(), offsets.group, &offsets.offsets, wait),
-        }
+        };
+        sent.map_err(|cause| self.classify(cause))
     }
 
     /// Converts the error of a call before the commit.

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::pool::{POOL_SIZE, ProducerPool, ProducerSettings, TransactionalId};
 use super::producer::{Failure, TransactionRecord, TransactionalProducer};
+use super::writer_queue::WriterQueues;
 use super::{ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
 use crate::producer::convert::{Converter, RefusedRecords};
@@ -31,6 +32,13 @@ pub struct TransactionRequest {
     pub topics: Vec<ProduceRequest>,
     /// For each record, in the client's order: its index in `topics`, and among the records there.
     pub order: Vec<(usize, usize)>,
+}
+
+impl TransactionRequest {
+    pub(super) fn compression(&self) -> Compression {
+        let first = self.topics.first();
+        first.map(|topic| topic.compression).unwrap_or_default()
+    }
 }
 
 /// A transactional id that a node uses, and the Kafka user that may use it.
@@ -70,13 +78,14 @@ struct TransactionsInner {
     pools: Mutex<HashMap<Option<KafkaUserName>, Arc<ProducerPool>>>,
     /// The limit that leaves half of a pool to the other principals.
     shares: Permits,
+    writers: WriterQueues,
     used_ids: watch::Sender<UsedIds>,
     metrics: TransactionMetrics,
 }
 
 impl Transactions {
     /// Prepares for transactions whose ids begin with `prefix`. They share the memory and the
-    /// properties of `producers`.
+    /// properties of `producers`. Call it within a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Internal`]: the name of a metric is already registered.
@@ -91,6 +100,7 @@ impl Transactions {
             prefix: prefix.to_owned(),
             pools: Mutex::default(),
             shares: Permits::per_key(POOL_SIZE / 2),
+            writers: WriterQueues::new(),
             used_ids: watch::Sender::default(),
             metrics: metrics.map_err(|error| Error::Internal(error.to_string()))?,
         })))
@@ -102,6 +112,10 @@ impl Transactions {
 
     pub(super) fn producers(&self) -> &Producers {
         &self.0.producers
+    }
+
+    pub(super) fn writers(&self) -> &WriterQueues {
+        &self.0.writers
     }
 
     pub(super) fn prefix(&self) -> &str {
@@ -177,7 +191,7 @@ impl Transactions {
             converted.push((serializer, records, refused));
         }
         converter.finish(&mut charge);
-        let compression = request.topics.first().map(|topic| topic.compression);
+        let compression = request.compression();
         let request = Arc::clone(request);
         let size = charge.amount() as usize;
         let serialize = move || serialize(&request, converted, charge);
@@ -185,9 +199,9 @@ impl Transactions {
         Ok(PreparedTransaction {
             transactions: self.clone(),
             records: Arc::new(records),
-            compression: compression.unwrap_or_default(),
+            compression,
             account,
-            user: identity.user.clone(),
+            identity: identity.clone(),
             principal: principal.cloned(),
             _span: span,
         })
@@ -327,10 +341,10 @@ fn serialize(
 pub struct PreparedTransaction {
     pub(super) transactions: Transactions,
     pub(super) records: Arc<SerializedRecords>,
-    compression: Compression,
+    pub(super) compression: Compression,
     pub(super) account: Arc<KafkaAccount>,
-    user: Option<KafkaUserName>,
-    principal: Option<PrincipalName>,
+    pub(super) identity: KafkaIdentity,
+    pub(super) principal: Option<PrincipalName>,
     _span: TraceSpan,
 }
 
@@ -384,13 +398,14 @@ impl PreparedTransaction {
     }
 
     fn id_of(&self, node: &NodeId) -> TransactionalId {
-        let user = self.user.as_ref().map_or("", KafkaUserName::as_str);
+        let user = self.identity.user.as_ref();
+        let user = user.map_or("", KafkaUserName::as_str);
         let prefix = self.transactions.prefix();
         TransactionalId::Numbered(format!("{prefix}:node:{user}:{node}:"))
     }
 
     /// Runs `work` with a producer for these records.
-    pub(super) async fn run<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
         id: TransactionalId,
         deadline: Deadline,
@@ -403,7 +418,7 @@ impl PreparedTransaction {
             batch_bytes: None,
             is_unbatched: false,
         };
-        let user = self.user.as_ref();
+        let user = self.identity.user.as_ref();
         let principal = self.principal.as_ref();
         let topics = BTreeSet::from_iter(self.records.all.iter().map(|record| &record.topic));
         let topics = topics.into_iter().cloned().collect();

@@ -18,12 +18,15 @@ use sluice_types::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::pool::{ProducerSettings, TransactionalId};
-use super::producer::{Failure, TransactionRecord, TransactionalProducer};
-use super::transactions::{PreparedTransaction, TransactionRequest, Transactions};
-use super::{Commits, ConditionalCommit, ConditionalResult, TransactionOutcome};
+use super::known_topics::Contents;
+use super::queue::{Requester, submit};
+use super::transactions::{
+    PreparedTransaction, SerializedRecords, TransactionRequest, Transactions,
+};
+use super::writer_queue::{WriterAnswer, WriterTask};
+use super::{Commits, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::{Compression, Denial, Error};
+use crate::{Denial, Error};
 
 /// The number of transactional ids that the writers of a principal share.
 const IDS_PER_PRINCIPAL: u32 = 16;
@@ -53,8 +56,8 @@ impl Writer {
         format!("{}:{number}", self.principal())
     }
 
-    fn transactional_id(&self, prefix: &str) -> TransactionalId {
-        TransactionalId::Fixed(format!("{prefix}:writers:{}", self.routing_key()))
+    fn transactional_id(&self, prefix: &str) -> String {
+        format!("{prefix}:writers:{}", self.routing_key())
     }
 
     fn group(&self, prefix: &str) -> String {
@@ -64,13 +67,13 @@ impl Writer {
 
 /// The last transaction of a writer. The sequence number is 0 if there was none.
 #[derive(Clone, Copy, Debug, Default)]
-struct LastWrite {
-    sequence: u64,
+pub(super) struct LastWrite {
+    pub(super) sequence: u64,
     checksum: u32,
 }
 
 impl LastWrite {
-    fn parse(commits: &Commits, group: &str) -> Result<Self, Error> {
+    pub(super) fn parse(commits: &Commits, group: &str) -> Result<Self, Error> {
         let Some(OffsetAndMetadata { metadata, .. }) = commits.get(&writers_partition()) else {
             return Ok(Self::default());
         };
@@ -84,7 +87,7 @@ impl LastWrite {
         parse().ok_or_else(|| Error::Internal(format!("another client has committed to {group}")))
     }
 
-    fn to_commits(self) -> Commits {
+    pub(super) fn to_commits(self) -> Commits {
         let commit = OffsetAndMetadata {
             offset: Offset::ZERO,
             metadata: format!("{METADATA_PREFIX}{} {}", self.sequence, self.checksum),
@@ -104,29 +107,6 @@ pub(super) fn writers_partition() -> TopicPartition {
     TopicPartition {
         topic: writers_topic(),
         partition: Partition::new(0).expect("the number is valid"),
-    }
-}
-
-impl TransactionalProducer {
-    /// *Blocking.* Writes the records if `next` follows the last transaction of the writer with this
-    /// group. Otherwise, it only reads that one.
-    fn run_for_writer(
-        &mut self,
-        group: &str,
-        next: Option<LastWrite>,
-        records: &[TransactionRecord],
-        deadline: Deadline,
-    ) -> Result<ConditionalResult, Failure> {
-        let name = group.to_owned();
-        let decide = move |commits: &mut Commits| -> Result<Commits, Error> {
-            let last = LastWrite::parse(commits, &name)?;
-            let next = next.filter(|next| next.sequence == last.sequence + 1);
-            Ok(next.map(LastWrite::to_commits).unwrap_or_default())
-        };
-        let commit = ConditionalCommit::without_members(self, group, Box::new(decide));
-        let result = self.run_conditional(records, &commit, deadline)?;
-        self.remember(commit, &result);
-        Ok(result)
     }
 }
 
@@ -178,31 +158,34 @@ impl Transactions {
         principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<u64, Error> {
-        let account = self.account(identity).await?;
-        let settings = ProducerSettings {
-            id: writer.transactional_id(self.prefix()),
-            login: account.login(),
-            compression: Compression::default(),
-            batch_bytes: None,
-            is_unbatched: false,
-        };
-        let group = writer.group(self.prefix());
-        let work = move |producer: &mut TransactionalProducer| -> Result<_, Failure> {
-            let result = producer.run_for_writer(&group, None, &[], deadline)?;
-            Ok(LastWrite::parse(&result.commits, &group)?.sequence)
-        };
-        let reading = self.run(
-            identity.user.as_ref(),
-            principal,
-            settings,
-            Vec::new(),
+        let requester = Requester {
+            account: self.account(identity).await?,
+            identity: identity.clone(),
+            principal: principal.cloned(),
             deadline,
-            work,
-        );
-        match self.with_writers_topic(&account, deadline, reading).await {
+        };
+        let reading = self.serve_writer(writer, None, requester, Contents::default());
+        match reading.await {
             Err(Error::OutcomeUnknown(_)) => Err(Error::KafkaTimeout),
-            result => result,
+            result => Ok(result?.last.sequence),
         }
+    }
+
+    /// Waits in the queue of the writer's transactional id.
+    async fn serve_writer(
+        &self,
+        writer: &Writer,
+        next: Option<(LastWrite, Arc<SerializedRecords>)>,
+        requester: Requester,
+        contents: Contents,
+    ) -> Result<WriterAnswer, Error> {
+        let task = WriterTask {
+            group: writer.group(self.prefix()),
+            next,
+            queued_at: Instant::now(),
+        };
+        let id = writer.transactional_id(self.prefix());
+        submit(self.writers().mailbox(self, id), task, requester, contents).await
     }
 
     /// Creates the topic of the writers if necessary, before `running` begins and while it waits:
@@ -272,18 +255,17 @@ impl PreparedTransaction {
         checksum: u32,
         deadline: Deadline,
     ) -> Result<TransactionOutcome, Error> {
-        let prefix = self.transactions.prefix();
-        let group = writer.group(prefix);
-        let records = Arc::clone(&self.records);
-        let work = move |producer: &mut TransactionalProducer| -> Result<_, Failure> {
-            let next = Some(LastWrite { sequence, checksum });
-            let result = producer.run_for_writer(&group, next, &records.all, deadline)?;
-            Ok((result.written, LastWrite::parse(&result.commits, &group)?))
+        let next = (LastWrite { sequence, checksum }, Arc::clone(&self.records));
+        let requester = Requester {
+            account: Arc::clone(&self.account),
+            identity: self.identity.clone(),
+            principal: self.principal.clone(),
+            deadline,
         };
+        let contents = Contents::of(&self);
         let started_at = Instant::now();
-        let running = self.run(writer.transactional_id(prefix), deadline, work);
-        let running = (self.transactions).with_writers_topic(&self.account, deadline, running);
-        let (written, last) = running.await?;
+        let writing = (self.transactions).serve_writer(writer, Some(next), requester, contents);
+        let WriterAnswer { written, last } = writing.await?;
         if let Some(written) = written {
             self.count_written(started_at);
             return Ok(TransactionOutcome::Written(written));

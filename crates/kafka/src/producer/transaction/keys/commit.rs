@@ -10,12 +10,13 @@ use uuid::Uuid;
 use super::Keys;
 use super::entry::{AttemptId, Entry, LoggedKey};
 use super::hashes::{Fingerprint, KeyHash, LaneId, LaneName};
-use super::lane::Job;
+use super::lane::KeyedTask;
 use super::table::{EntryKeys, Marker};
-use crate::producer::transaction::pool::ProducerSettings;
+use crate::producer::transaction::conditional::ConditionalWrite;
 use crate::producer::transaction::producer::{Failure, TransactionalProducer};
+use crate::producer::transaction::queue::{Batch, Job};
 use crate::producer::transaction::writer::{GROUP_INFIX, writers_partition};
-use crate::transaction::{Commits, ConditionalCommit, PreparedTransaction, TransactionalId};
+use crate::transaction::{Commits, ConditionalCommit, PreparedTransaction};
 use crate::{Error, RecordMetadata};
 
 const METADATA_PREFIX: &str = "sluice-keys/1 ";
@@ -84,37 +85,26 @@ impl Committer {
         }
     }
 
-    /// Commits the requests if there are any, and if Kafka has the expected marker. It runs as the
-    /// Kafka user of `sender`, and with its compression.
+    /// Commits the `writes` of a batch if there are any, and if Kafka has the expected marker.
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`] the requests may be committed, after all others they are not.
     pub(super) async fn commit(
         &self,
-        sender: &Job,
+        batch: &Batch<KeyedTask>,
         writes: Vec<Write>,
         expected: Option<Marker>,
         batch_bytes: usize,
         deadline: Deadline,
     ) -> Result<Outcome, Error> {
-        let transactions = &self.keys.0.transactions;
-        let settings = ProducerSettings {
-            id: TransactionalId::Fixed(self.transactional_id.clone()),
-            login: sender.account.login(),
-            compression: sender.compression(),
-            batch_bytes: Some(batch_bytes),
-            is_unbatched: false,
-        };
         let expected = expected.filter(|_| !writes.is_empty());
         let committer = self.clone();
         let work = move |producer: &mut TransactionalProducer| {
             committer.attempt(producer, &writes, expected, deadline)
         };
-        let user = sender.identity.user.as_ref();
-        let principal = sender.principal.as_ref();
-        let topics = sender.request.topics.iter().map(|it| it.topic.clone());
-        let running = transactions.run(user, principal, settings, topics.collect(), deadline, work);
-        let running = transactions.with_writers_topic(&sender.account, deadline, running);
+        let transactions = &self.keys.0.transactions;
+        let id = &self.transactional_id;
+        let running = batch.run(transactions, id, Some(batch_bytes), deadline, work);
         match running.await {
             Err(Error::OutcomeUnknown(_)) if expected.is_none() => Err(Error::KafkaTimeout),
             result => result,
@@ -148,7 +138,12 @@ impl Committer {
             Ok(())
         };
         let commit = ConditionalCommit::without_members(producer, &self.group, Box::new(decide));
-        let result = producer.run_conditional_with(&records, &commit, deadline, log_keys)?;
+        let write = ConditionalWrite {
+            records,
+            commit: &commit,
+        };
+        let mut results = producer.run_conditionals(vec![write], deadline, log_keys)?;
+        let result = results.remove(0);
         producer.remember(commit, &result);
         Ok(match result.written {
             Some(positions) => Outcome::Committed(Committed {
@@ -179,7 +174,7 @@ impl Committer {
     /// soon as they are logged, so a node that is killed before that leaves records without a key.
     pub(super) async fn write_without_transaction(
         &self,
-        jobs: &[Job],
+        jobs: &[Job<KeyedTask>],
         writes: &[Write],
         deadline: Deadline,
     ) -> Result<Committed, Error> {
@@ -187,19 +182,21 @@ impl Committer {
         let writing = async {
             let mut deliveries = Vec::new();
             for job in jobs {
-                for records in &job.request.topics {
-                    let principal = job.principal.as_ref();
+                let identity = &job.requester.identity;
+                let principal = job.requester.principal.as_ref();
+                for records in &job.task.request.topics {
                     let body = producers.budget().of(principal).begin();
                     let records = records.clone();
-                    let sent = producers.enqueue(records, body, &job.identity, principal, deadline);
+                    let sent = producers.enqueue(records, body, identity, principal, deadline);
                     deliveries.push(sent.await?.outcomes(deadline));
                 }
             }
             let mut outcomes = futures::future::join_all(deliveries).await.into_iter();
             let mut positions = Vec::new();
             for job in jobs {
-                let by_topic = Vec::from_iter(outcomes.by_ref().take(job.request.topics.len()));
-                for &(of_topic, in_topic) in &job.request.order {
+                let request = &job.task.request;
+                let by_topic = Vec::from_iter(outcomes.by_ref().take(request.topics.len()));
+                for &(of_topic, in_topic) in &request.order {
                     let outcome = by_topic[of_topic][in_topic].clone();
                     positions.push(outcome.map_err(|it| Error::Internal(it.to_string()))?);
                 }

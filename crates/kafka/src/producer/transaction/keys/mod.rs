@@ -2,9 +2,8 @@
 //!
 //! ```text
 //!   mod.rs      takes a request to its lane, and reads the result of a repeated one
-//!   lane.rs     decides which of the waiting requests share the next transaction
-//!   commit.rs   runs that transaction
-//!   limits.rs   what a topic accepts, so that no request aborts the records of another
+//!   lane.rs     serves the waiting requests in rounds
+//!   commit.rs   runs the transaction of a round
 //!   table.rs    the keys in memory, and which entries of the log count
 //!   log.rs      the topic with the log of keys
 //!   entry.rs    the stored format of that log
@@ -12,8 +11,7 @@
 //!   forwarded.rs  the records on their way to the node that serves their lane
 //! ```
 //! The keys of one principal for one set of topics are a *lane*. It has one transactional id, and
-//! its waiting requests share a transaction, because a few large ones are much faster than many
-//! small ones.
+//! its waiting requests [share a transaction](super::queue).
 //!
 //! ```text
 //!   as the caller:  begin ─▶ records, and marker = B ─┐                  ┌─▶ commit
@@ -34,7 +32,6 @@ mod entry;
 mod forwarded;
 mod hashes;
 mod lane;
-mod limits;
 mod log;
 mod table;
 #[cfg(test)]
@@ -50,15 +47,15 @@ use prometheus_metric_storage::MetricStorage;
 use sluice_runtime::{Budget, Deadline, Reservation, fair_share};
 use sluice_types::{KafkaIdentity, PrincipalName};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
 
 use self::hashes::LaneId;
 pub use self::hashes::{Fingerprint, KeyHash, LaneName};
-use self::lane::{Answer, Job, Lane};
-use self::limits::Demands;
+use self::lane::{Answer, KeyedTask, Lane};
 use self::log::KeyLog;
 pub use self::log::topic as keys_topic;
 use self::table::KeyMemory;
+use super::known_topics::Contents;
+use super::queue::{Mailbox, Queue, Requester, submit};
 use super::{TransactionRequest, Transactions};
 use crate::{Error, RecordMetadata};
 
@@ -126,7 +123,7 @@ struct KeysInner {
 }
 
 struct OpenLane {
-    mailbox: mpsc::Sender<Job>,
+    mailbox: Mailbox<KeyedTask>,
     /// The memory for new keys, in the share of the lane's principal.
     memory: Budget,
 }
@@ -208,24 +205,25 @@ impl Keys {
             Err(error @ Error::RecordRefused { .. }) => Err(error),
             Err(error) => return Err(error),
         };
-        let (reply, answer) = oneshot::channel();
-        let job = Job {
+        let contents = match &prepared {
+            Ok(prepared) => Contents::of(prepared),
+            Err(_) => Contents::without_records(&records),
+        };
+        let task = KeyedTask {
             key,
             fingerprint,
-            demands: Demands::by_topic(prepared.as_ref().map_or(&[], |it| &it.records.all)),
             request: records,
             prepared,
+        };
+        let requester = Requester {
             account,
             identity,
             principal: principal.cloned(),
             deadline,
-            reply,
         };
         let id = request.lane.id(transactions.prefix());
         let lane = self.lane(id, request.lane, principal)?;
-        lane.send(job).await.map_err(|_| Error::ShuttingDown)?;
-        let stopped = |_| Error::OutcomeUnknown("the write was interrupted".to_owned());
-        match answer.await.map_err(stopped)?? {
+        match submit(lane, task, requester, contents).await? {
             Answer::Written(result) => Ok(result),
             Answer::LoggedAt(offset) => {
                 let logged = self.0.log.read_key(id, offset, key, deadline).await?;
@@ -246,7 +244,7 @@ impl Keys {
         id: LaneId,
         name: &LaneName,
         principal: Option<&PrincipalName>,
-    ) -> Result<mpsc::Sender<Job>, Error> {
+    ) -> Result<Mailbox<KeyedTask>, Error> {
         let mut lanes = self.0.lanes.lock();
         if let Some(open) = lanes.get(&id).filter(|open| !open.mailbox.is_closed()) {
             return Ok(open.mailbox.clone());
@@ -263,10 +261,9 @@ impl Keys {
     }
 
     /// Removes a lane, unless a request is on its way to it. Returns whether it was removed.
-    fn close_lane(&self, id: LaneId, jobs: &mpsc::Receiver<Job>) -> bool {
+    fn close_lane(&self, id: LaneId, queue: &Queue<KeyedTask>) -> bool {
         let mut lanes = self.0.lanes.lock();
-        let is_unused = jobs.sender_strong_count() == 1 && jobs.is_empty();
-        is_unused && lanes.remove(&id).is_some()
+        queue.is_unused() && lanes.remove(&id).is_some()
     }
 
     /// Returns how much of its memory for keys the node or a principal uses, whichever is fullest. At

@@ -13,9 +13,8 @@ use uuid::Uuid;
 
 use super::entry::{Entry, LoggedKey};
 use super::hashes::{Fingerprint, KeyHash, LaneId, LaneName};
-use super::limits::{Demands, TopicLimits};
 use super::table::{EntryKeys, KEY_BYTES, KeyMemory, KeyTable, Marker, Reading};
-use crate::transaction::{TransactionRecord, TransactionRequest};
+use crate::transaction::TransactionRequest;
 use crate::{Compression, ProduceRequest, ProducerRecord, RecordMetadata};
 
 const WINDOW: Duration = Duration::from_hours(1);
@@ -155,32 +154,6 @@ fn a_key_is_kept_for_the_window_and_then_frees_its_memory() {
     table.forget_expired(later + WINDOW);
     assert_eq!([1, 2].map(|it| table.find(&key(it))), [None, Some(2)]);
     assert!(table.memory.for_new_key().is_ok());
-}
-
-#[test]
-fn with_hidden_settings_a_request_shares_a_transaction_after_kafka_has_accepted_its_like() {
-    let demands = |record: &TransactionRecord| {
-        let by_topic = Demands::by_topic(std::slice::from_ref(record));
-        by_topic.into_values().next().unwrap()
-    };
-    let without_key = TransactionRecord::new("orders".parse().unwrap(), "1");
-    let usual = without_key.clone().with_key("k");
-    let mut large = usual.clone();
-    large.value = Some(vec![0; 100_000]);
-    let mut old = usual.clone();
-    old.timestamp = Some(Timestamp::from_millis(1));
-
-    let mut limits = TopicLimits::default();
-    assert!(limits.covers(demands(&usual)));
-    for doubtful in [&without_key, &large, &old].map(demands) {
-        assert!(!limits.covers(doubtful));
-        limits.note_accepted(doubtful, Compression::None);
-        assert!(limits.covers(doubtful));
-    }
-    let compacted = [("cleanup.policy".to_owned(), "compact".to_owned())];
-    limits.set_configs(&compacted.into());
-    assert!(!limits.covers(demands(&without_key)));
-    assert!(limits.refusal(&without_key, Compression::None).is_some());
 }
 
 /// The next step of a node, which can be frozen between any two.

@@ -168,3 +168,36 @@ impl TopicLimits {
         is_too_large.then_some(RecordError::TooLarge { limit: None })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sluice_types::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn with_hidden_settings_a_request_shares_a_transaction_after_kafka_has_accepted_its_like() {
+        let demands = |record: &TransactionRecord| {
+            let by_topic = Demands::by_topic(std::slice::from_ref(record));
+            by_topic.into_values().next().unwrap()
+        };
+        let without_key = TransactionRecord::new("orders".parse().unwrap(), "1");
+        let usual = without_key.clone().with_key("k");
+        let mut large = usual.clone();
+        large.value = Some(vec![0; 100_000]);
+        let mut old = usual.clone();
+        old.timestamp = Some(Timestamp::from_millis(1));
+
+        let mut limits = TopicLimits::default();
+        assert!(limits.covers(demands(&usual)));
+        for doubtful in [&without_key, &large, &old].map(demands) {
+            assert!(!limits.covers(doubtful));
+            limits.note_accepted(doubtful, Compression::None);
+            assert!(limits.covers(doubtful));
+        }
+        let compacted = [("cleanup.policy".to_owned(), "compact".to_owned())];
+        limits.set_configs(&compacted.into());
+        assert!(!limits.covers(demands(&without_key)));
+        assert!(limits.refusal(&without_key, Compression::None).is_some());
+    }
+}

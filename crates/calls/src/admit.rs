@@ -113,6 +113,9 @@ pub async fn admit_call<C: ServedCall>(
         session: to.consumer_id(),
     };
     let refusal = admit(gate, &applicant).await?;
+    if arguments.has_own_queue() {
+        gate.leave_inconclusive();
+    }
     call.routed.refusal = refusal.or(call.routed.refusal);
     Ok(Admitted(addressed))
 }

@@ -39,6 +39,12 @@ pub trait OwnerCall: Serialize + DeserializeOwned + 'static {
         Work::New
     }
 
+    /// Returns whether the call waits in a queue that bounds the wait itself. Its time then does not
+    /// count as a sign of overload.
+    fn has_own_queue(&self) -> bool {
+        false
+    }
+
     /// Adds what follows from this node's access rules, registry and configuration. It runs on the
     /// entry node, and again on the owner, which does not rely on those of the entry node.
     ///

@@ -178,6 +178,11 @@ impl OwnerCall for Write {
     type To = WriterNode;
     type Output = Payload;
 
+    /// A writer sends one request at a time, and after a refusal it would only send the same again.
+    fn has_own_queue(&self) -> bool {
+        self.writer.is_some()
+    }
+
     async fn resolve(
         &mut self,
         _: &mut WriterNode,

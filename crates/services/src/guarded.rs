@@ -78,8 +78,10 @@ impl Guarded {
         self.transactions.is_writer_group(group)
     }
 
-    /// Waits until Kafka has acknowledged all accepted records. Returns how many are left.
+    /// Waits until Kafka has acknowledged all accepted records, and the log of idempotency keys.
+    /// Returns how many records are left.
     pub async fn flush(&self, deadline: Deadline) -> usize {
+        self.keys.flush(deadline).await;
         self.producers.flush(deadline).await
     }
 }

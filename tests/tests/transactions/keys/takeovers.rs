@@ -3,11 +3,11 @@
 
 use futures::future::join_all;
 use sluice_tests::kafka::{ApiKey, RewritingProxy};
-use sluice_tests::{TestCluster, TestNode, TestTopic};
+use sluice_tests::{TestCluster, TestNode, TestTopic, unique};
 
 use super::{expect_replay, is_replayed, key_bytes, write};
 use crate::transactions::{
-    LATE_REQUESTS, expect_values, insist, node_behind_proxy, with_late_request,
+    DEADLINE, LATE_REQUESTS, expect_values, insist, node_behind_proxy, with_late_request,
 };
 
 #[tokio::test]
@@ -62,6 +62,26 @@ async fn a_key_counts_only_if_the_old_owner_has_committed_it() {
         expect_replay(write(new, name, number).await, first);
     }
     expect_values(kafka, name, &["0", "1", "2", "3", "4", "5"]).await;
+}
+
+#[tokio::test]
+async fn the_last_key_of_a_stopped_node_outlasts_the_offsets_of_its_group() {
+    let topic = TestTopic::create(1).await;
+    let kafka = topic.kafka();
+    let prefix = unique("sluice");
+    let node = TestNode::builder().kafka(kafka);
+    let node = node.env("SLUICE_KAFKA__TRANSACTION_PREFIX", &prefix);
+    let node = node.start().await;
+    let first = write(&node.client(), topic.name(), 1).await.expect(200);
+    node.sigterm();
+    node.wait_exit(DEADLINE).await.unwrap();
+
+    let mut groups = kafka.groups().await.unwrap();
+    groups.retain(|group| group.starts_with(&format!("{prefix}:")));
+    assert_eq!(groups.len(), 1);
+    kafka.delete_group(&groups[0]).await.unwrap();
+    node.restart().await.unwrap();
+    expect_replay(write(&node.client(), topic.name(), 1).await, &first);
 }
 
 #[tokio::test]

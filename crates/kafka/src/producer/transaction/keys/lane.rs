@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_runtime::{Deadline, Reservation};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::commit::{Committed, Committer, Outcome, Write};
@@ -29,6 +30,11 @@ use crate::transaction::{PreparedTransaction, TransactionRequest};
 const LANE_BYTES: u64 = 4 << 10;
 /// How long a lane without requests waits until it frees expired keys.
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a commit waits for a next one, whose entries would confirm it.
+const CONFIRMATION_DELAY: Duration = Duration::from_millis(500);
+/// How long it is certain that nothing was committed if Kafka has no marker. After a minute, Kafka may
+/// have forgotten that of another node.
+const NO_MARKER_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// A request that waits in a lane.
 pub(super) struct KeyedTask {
@@ -64,14 +70,22 @@ struct Round {
     reserved: Reservation,
 }
 
+/// The state in which only the marker says that the last attempt is committed, and no entry does. Kafka
+/// may forget the marker before the window ends (`offsets.retention.minutes`).
+struct Unconfirmed {
+    confirm_at: Instant,
+    /// Lets a node that stops wait for the entry.
+    _pending: watch::Receiver<()>,
+}
+
 pub(super) struct Lane {
     keys: Keys,
     id: LaneId,
     committer: Committer,
     queue: Queue<KeyedTask>,
     table: KeyTable,
-    /// Whether only the marker says that the last attempt is committed, and no entry does.
-    is_unconfirmed: bool,
+    unconfirmed: Option<Unconfirmed>,
+    caught_up_at: Instant,
     _charge: Charge,
 }
 
@@ -92,7 +106,8 @@ impl Lane {
             queue,
             _charge: memory.for_existing(LANE_BYTES)?,
             table: KeyTable::new(keys.0.window, memory),
-            is_unconfirmed: false,
+            unconfirmed: None,
+            caught_up_at: Instant::now(),
         };
         Ok((lane, mailbox))
     }
@@ -100,12 +115,16 @@ impl Lane {
     pub(super) async fn run(mut self) {
         let mut used_at = Instant::now();
         loop {
-            if self.queue.wait(Instant::now() + TIDY_INTERVAL).await {
+            let wake_at = self.confirm_at().unwrap_or(Instant::now() + TIDY_INTERVAL);
+            let has_requests = self.queue.wait(wake_at).await;
+            self.table.forget_expired(Instant::now());
+            if has_requests {
                 self.serve().await;
                 used_at = Instant::now();
-                continue;
             }
-            self.tidy().await;
+            if self.confirm_at().is_some_and(|at| at <= Instant::now()) {
+                self.confirm().await;
+            }
             // The next request reads the log again.
             if used_at.elapsed() >= IDLE_TIMEOUT && self.keys.close_lane(self.id, &self.queue) {
                 return;
@@ -115,21 +134,33 @@ impl Lane {
 
     async fn serve(&mut self) {
         let started_at = Instant::now();
-        self.table.forget_expired(started_at);
+        // A node that stops waits for the round, even if its clients have left.
+        let _pending = self.keys.0.pending.subscribe();
+        let has_no_marker = self.table.marker == Some(Marker(None));
+        if has_no_marker && self.caught_up_at.elapsed() > NO_MARKER_MAX_AGE {
+            self.table.marker = None;
+        }
         self.answer_known();
         self.queue.read_settings(&self.keys.0.transactions).await;
         let written = self.run_round().await;
         self.queue.gather(written, started_at.elapsed()).await;
     }
 
-    async fn tidy(&mut self) {
-        self.table.forget_expired(Instant::now());
-        // Kafka may forget the marker before the window ends (`offsets.retention.minutes`).
-        if let Some(Marker(attempt)) = self.table.marker.filter(|_| self.is_unconfirmed) {
-            let entries = [Entry::confirming(attempt)];
-            let deadline = Deadline::after(TIDY_INTERVAL);
-            let appended = self.keys.0.log.append(self.id, &entries, deadline).await;
-            self.is_unconfirmed = appended.is_err();
+    fn confirm_at(&self) -> Option<Instant> {
+        self.unconfirmed.as_ref().map(|it| it.confirm_at)
+    }
+
+    /// Logs that the last attempt is committed, unless an entry says so.
+    async fn confirm(&mut self) {
+        let Some(unconfirmed) = &mut self.unconfirmed else {
+            return;
+        };
+        let attempt = self.table.marker.and_then(|marker| marker.0);
+        let entries = [Entry::confirming(attempt)];
+        let deadline = Deadline::after(TIDY_INTERVAL);
+        match self.keys.0.log.append(self.id, &entries, deadline).await {
+            Ok(_) => self.unconfirmed = None,
+            Err(_) => unconfirmed.confirm_at = Instant::now() + TIDY_INTERVAL,
         }
     }
 
@@ -225,11 +256,14 @@ impl Lane {
     async fn catch_up(&mut self, marker: Marker) {
         if marker == Marker(None) {
             // Kafka may have forgotten the marker of this node's last transaction.
-            self.tidy().await;
+            self.confirm().await;
         }
         let log = &self.keys.0.log;
         match log.catch_up(self.id, &mut self.table, marker).await {
-            Ok(()) => self.is_unconfirmed = false,
+            Ok(()) => {
+                self.unconfirmed = None;
+                self.caught_up_at = Instant::now();
+            }
             Err(error) => {
                 self.answer_known();
                 self.queue.answer_early(|_| Some(Err(error.clone())));
@@ -242,7 +276,11 @@ impl Lane {
             attempt, entries, ..
         } = committed;
         (self.table).add_committed(*attempt, entries, round.reserved, Instant::now());
-        self.is_unconfirmed = true;
+        // On the embedded broker, the entries confirm their own attempt.
+        self.unconfirmed = (!self.keys.has_embedded_broker()).then(|| Unconfirmed {
+            confirm_at: Instant::now() + CONFIRMATION_DELAY,
+            _pending: self.keys.0.pending.subscribe(),
+        });
         let mut positions = committed.positions.iter().copied();
         let Batch { jobs, refused, .. } = round.batch;
         let written = jobs.len();

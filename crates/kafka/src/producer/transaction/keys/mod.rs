@@ -47,6 +47,8 @@ use prometheus_metric_storage::MetricStorage;
 use sluice_runtime::{Budget, Deadline, Reservation, fair_share};
 use sluice_types::{KafkaIdentity, PrincipalName};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use self::hashes::LaneId;
 pub use self::hashes::{Fingerprint, KeyHash, LaneName};
@@ -58,6 +60,9 @@ use super::known_topics::Contents;
 use super::queue::{Mailbox, Queue, Requester, submit};
 use super::{TransactionRequest, Transactions};
 use crate::{Error, RecordMetadata};
+
+/// The longest time for which a node that stops waits for the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long keys are remembered, and in how much memory.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +122,8 @@ struct KeysInner {
     window: Duration,
     memory: KeyMemory,
     lanes: Mutex<HashMap<LaneId, OpenLane>>,
+    /// Has a receiver for each commit that may not be confirmed in the log yet.
+    pending: watch::Sender<()>,
     /// Runs the lanes, which outlive the request that has opened them, and its thread.
     runtime: Handle,
     metrics: KeyMetrics,
@@ -151,6 +158,7 @@ impl Keys {
                 reserve: budget(),
             },
             lanes: Mutex::default(),
+            pending: watch::Sender::default(),
             runtime: Handle::current(),
             metrics,
         })))
@@ -264,6 +272,15 @@ impl Keys {
     fn close_lane(&self, id: LaneId, queue: &Queue<KeyedTask>) -> bool {
         let mut lanes = self.0.lanes.lock();
         queue.is_unused() && lanes.remove(&id).is_some()
+    }
+
+    /// Waits until the log confirms the last transaction of each lane, so that its keys do not depend
+    /// on how long Kafka keeps the marker. Call it before the node stops.
+    pub async fn flush(&self, deadline: Deadline) {
+        let wait = deadline.remaining().min(FLUSH_TIMEOUT);
+        if timeout(wait, self.0.pending.closed()).await.is_err() {
+            tracing::warn!("the log of idempotency keys has not confirmed all transactions");
+        }
     }
 
     /// Returns how much of its memory for keys the node or a principal uses, whichever is fullest. At

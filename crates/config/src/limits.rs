@@ -21,7 +21,7 @@ section! {
         /// budgets are [derived from it](../operate/sizing.md).
         pub memory_bytes: u64 = size("512MiB"..="1TiB").default("4GiB"),
         /// The maximum number of sessions. A node accepts fewer if it lacks the
-        /// [memory, threads or open files](../operate/sizing.md): the default needs 4 GiB.
+        /// [memory, threads or open files](../operate/sizing.md): the default needs about 4 GiB.
         pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(2_000),
         /// The maximum number of open streams. By default 4,096 per GiB of `memory_bytes`.
         pub streams_per_node: Option<usize> = number(1..=10_000_000).optional(20_000),
@@ -45,9 +45,9 @@ section! {
         /// How long an [idempotency key](../guides/produce.md#retry-without-duplicates) is remembered.
         /// It must be the same on all nodes.
         pub idempotency_window: Duration = duration("1s"..="7days").default("1h"),
-        /// The memory for idempotency keys, at 64 bytes each. A node can use as much again for the
+        /// The memory for idempotency keys, at 64 bytes each. A node sets as much again aside for the
         /// keys that it takes over from other nodes.
-        pub idempotency_bytes: u64 = budget("64KiB", "1/32 of memory_bytes"),
+        pub idempotency_bytes: u64 = budget("64KiB", "1/64 of memory_bytes"),
         /// The memory for responses that are being sent. When it runs short, polls return fewer
         /// records.
         pub inflight_response_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
@@ -131,9 +131,8 @@ impl LimitSettings {
             self.memory_bytes / 8,
             self.produce_buffer_bytes,
             self.async_result_bytes,
-            // Most nodes have no keys, so the default has no memory set aside. If keys fill it, the node
-            // opens fewer Kafka clients.
-            2 * (self.idempotency_bytes).saturating_sub(self.memory_bytes / 32),
+            // Its own keys, and those that it takes over.
+            2 * self.idempotency_bytes,
             self.inflight_response_bytes,
             self.stream_buffer_bytes,
             self.queue_bytes,
@@ -155,7 +154,7 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
     for (budget, default) in [
         (&mut limits.produce_buffer_bytes, min_bytes.max(memory / 16)),
         (&mut limits.async_result_bytes, memory / 32),
-        (&mut limits.idempotency_bytes, memory / 32),
+        (&mut limits.idempotency_bytes, memory / 64),
         (&mut limits.inflight_response_bytes, memory / 16),
         (&mut limits.stream_buffer_bytes, memory / 32),
         (&mut limits.queue_bytes, memory / 16),
@@ -179,11 +178,11 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
             ),
         );
     }
-    if limits.session_bytes(true) < memory / 16 {
+    if limits.session_bytes(true) < memory / 32 {
         section.add_error(
             "memory_bytes",
             format!(
-                "is {} MiB, of which the other limits take {} MiB, and sessions need at least 1/16: \
+                "is {} MiB, of which the other limits take {} MiB, and sessions need at least 1/32: \
                  raise it, or lower limits.body_bytes, limits.streams_per_node or the budgets that \
                  are set",
                 memory >> 20,

@@ -115,7 +115,7 @@ fn a_poll_waits_as_long_as_on_the_replaced_server_unless_its_timeout_is_set() {
 fn budgets_must_fit_into_the_memory() {
     let file = "[limits]\nmemory_bytes = '1GiB'\nqueue_bytes = '512MiB'";
     let errors = parse_errors(file, &[]);
-    let expected = "limits.memory_bytes: is 1024 MiB, of which the other limits take 1216 MiB";
+    let expected = "limits.memory_bytes: is 1024 MiB, of which the other limits take 1248 MiB";
     assert!(errors.contains(expected), "{errors}");
 }
 

@@ -70,7 +70,7 @@ tests:
       - notExists: {path: 'spec.template.spec.containers[0].lifecycle'}
       - equal: {path: spec.template.spec.terminationGracePeriodSeconds, value: 30}
 
-  - it: has enough memory for 700 sessions on each node
+  - it: has enough memory for 600 sessions on each node
     template: statefulset.yaml
     asserts:
       - equal: {path: 'spec.template.spec.containers[0].resources.limits.memory', value: 2Gi}

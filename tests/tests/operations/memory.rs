@@ -21,7 +21,7 @@ use super::DEADLINE;
 
 /// The least that can be configured.
 const MEMORY_BYTES: u64 = 512 << 20;
-/// The parts of that memory for sessions, for responses and for the allocator.
+/// The parts of that memory for sessions and keys, for responses and for the allocator.
 const MAX_GROWTH: u64 = (160 + 32 + 64) << 20;
 /// With it, a node has one worker process for schemas, which the kernel limits to this.
 const WORKER_BYTES: u64 = 64 << 20;
@@ -343,7 +343,7 @@ async fn a_large_batch_that_many_sessions_fetch_at_once_fits_into_the_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs many sessions: make soak"]
 async fn all_sessions_of_a_full_node_advance_when_a_backlog_arrives_at_once() {
-    const MAX_SESSIONS: usize = 240;
+    const MAX_SESSIONS: usize = 216;
     const BATCH_RECORDS: usize = 90;
     const RECORDS: usize = 2 * BATCH_RECORDS;
     let kafka = TestKafka::shared().await;

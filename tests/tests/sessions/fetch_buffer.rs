@@ -217,7 +217,7 @@ async fn records_that_compress_well_take_little_memory_while_they_are_read() {
 #[tokio::test]
 async fn sessions_take_turns_with_records_that_do_not_all_fit_into_memory() {
     const BYTES: usize = 9_000_000;
-    // Large batches have 60 MiB together.
+    // Large batches have about 50 MiB together.
     const SESSIONS: usize = 20;
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node

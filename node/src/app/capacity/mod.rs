@@ -121,12 +121,12 @@ mod tests {
             let limits = NodeLimits::compute(&config.unwrap(), u64::MAX);
             (limits.sessions, limits.consumer_memory >> 20)
         };
-        assert_eq!(limits(""), (2_000, 1_856));
-        assert_eq!(limits("sessions_per_node = 500"), (500, 1_856));
-        assert_eq!(limits("memory_bytes = '1GiB'"), (624, 416));
+        assert_eq!(limits(""), (2_000, 1_728));
+        assert_eq!(limits("sessions_per_node = 500"), (500, 1_728));
+        assert_eq!(limits("memory_bytes = '1GiB'"), (576, 384));
         let in_cluster = "memory_bytes = '1GiB'\n[cluster]\nbind = '127.0.0.1:7070'";
-        assert_eq!(limits(in_cluster), (440, 352));
+        assert_eq!(limits(in_cluster), (400, 320));
         let with_schemas = "memory_bytes = '1GiB'\n[schema_registry]\nurl = 'http://registry'";
-        assert_eq!(limits(with_schemas), (480, 320));
+        assert_eq!(limits(with_schemas), (432, 288));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use sluice_config::KafkaSettings;
-use sluice_kafka::AclOperation::{self, AlterConfigs, Delete, DescribeConfigs, Read, Write};
+use sluice_kafka::AclOperation::{self, AlterConfigs, Delete, Read, Write};
 use sluice_kafka::admin::{Admin, MetadataScope, TopicSettings};
 use sluice_kafka::transaction::{TRANSACTION_TIMEOUT, keys_topic, writers_topic};
 use sluice_kafka::{Error, Feature, Kafka, NoKafkaUsers};
@@ -277,7 +277,7 @@ impl Check<'_> {
 
     /// Idempotency keys need the same as writers, and their log.
     async fn keys(&self) -> Vec<Missing> {
-        let operations = [Read, Write, DescribeConfigs, AlterConfigs];
+        let operations = [Read, Write, AlterConfigs];
         let mut results = self.writers("keys").await;
         results.push(self.topic(&keys_topic(), &operations, Some(&[])).await);
         results

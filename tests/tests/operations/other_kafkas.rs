@@ -317,7 +317,7 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
         "writers missing the ACL Read on the group sluice:writer:",
         "writers missing the right to create __sluice-writers",
         "keys missing the ACL Write on the transactional id sluice:keys:",
-        "keys missing the ACL DescribeConfigs on the topic __sluice-keys",
+        "keys missing the ACL AlterConfigs on the topic __sluice-keys",
         "keys missing the right to create __sluice-keys",
         "queues missing the ACL Read on the group jobs",
         &format!("queues missing the ACL Delete on the topic {log}"),

@@ -1,7 +1,7 @@
 //! Tests the ACLs that transactions need. They are those of the role's Kafka user.
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::AclOperation::{Create, DescribeConfigs, Read, Write};
+use sluice_tests::kafka::AclOperation::{AlterConfigs, Create, Read, Write};
 use sluice_tests::kafka::Resource;
 use sluice_tests::{AccessFile, unique};
 
@@ -63,7 +63,7 @@ async fn each_missing_acl_is_named() {
     // For keys, only the node's own user needs more.
     let denied = expect_denied(keys::write(&client, &topic, 3).await);
     assert!(denied.str_field("detail").contains("__sluice-keys"));
-    for operation in [Create, DescribeConfigs, Read, Write] {
+    for operation in [AlterConfigs, Create, Read, Write] {
         allow("alice", operation, Resource::Topic("__sluice-keys")).await;
     }
     let first = keys::write(&client, &topic, 3).await.expect(200);

@@ -62,7 +62,7 @@ fn explain(error: Error) -> Error {
     match error {
         Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
             "{reason}; for idempotency keys, the node's own Kafka user needs the ACLs Create, \
-             Read, Write, DescribeConfigs and AlterConfigs on the topic {}",
+             Read, Write and AlterConfigs on the topic {}",
             topic()
         ))),
         Error::TopicRefused(reason) => Error::TransactionsUnavailable(format!(
@@ -305,7 +305,7 @@ impl KeyLog {
             Some(_) if self.kafka.config.has_embedded_broker => return Ok(()),
             Some(_) => {}
         }
-        let configs = admin.configs(&ConfigOwner::Topic(topic())).await?;
+        let configs = admin.configs_to_alter(&ConfigOwner::Topic(topic())).await?;
         for (name, needed) in [
             ("retention.ms", self.retention_ms()),
             ("retention.bytes", -1),

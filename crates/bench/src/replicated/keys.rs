@@ -1,4 +1,5 @@
-//! Measures writes with an `Idempotency-Key`, the memory of their keys, and a takeover.
+//! Measures writes with an `Idempotency-Key`, the memory of their keys, and a takeover. Also measures
+//! numbered writers, which share transactions in the same way.
 
 use std::cell::Cell;
 use std::process;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use reqwest::Method;
-use sluice_tests::{ApiClient, Error, TestKafka, TestNode};
+use sluice_tests::{ApiClient, Error, TestKafka, TestNode, unique};
 use tokio::time::{Instant, sleep};
 
 use super::gather_leaders;
@@ -112,6 +113,15 @@ pub(super) async fn rates(
             let case = format!("{clients} clients, {name}, records/s");
             comparison.add_row(&case, measure).await;
         }
+        let measure = async |side: &mut Side| match side {
+            Side::Node(build) => {
+                let node = build.clone().kafka(kafka).start().await;
+                Some(numbered_rate(&node.client(), &load, clients, seconds).await)
+            }
+            Side::Java(_) | Side::Librdkafka | Side::Server(_) => None,
+        };
+        let case = format!("{clients} clients, each a writer, records/s");
+        comparison.add_row(&case, measure).await;
     }
     load.delete(kafka).await
 }
@@ -132,6 +142,47 @@ async fn write_rate(
     let request = async |writer: &mut Writer<'_>| writer.write(has_keys.then(new_key)).await;
     let result = run_writers(seconds, 1, process::id(), writers, request).await;
     Some(result.records_per_second)
+}
+
+/// A client that numbers its transactions.
+struct NumberedWriter<'a> {
+    writer: Writer<'a>,
+    name: String,
+    sequence: u64,
+}
+
+impl<'a> NumberedWriter<'a> {
+    async fn connect(node: &'a ApiClient, load: &'a Load) -> Self {
+        let mut writer = Writer::connect(node, load).await;
+        writer.path = "/api/transactions".to_owned();
+        Self {
+            writer,
+            name: unique("writer"),
+            sequence: 0,
+        }
+    }
+
+    async fn write(&mut self) {
+        self.sequence += 1;
+        let load = self.writer.load;
+        let records = load.body(&format!(r#""topic":"{}","#, load.topics[0]));
+        let numbered = format!(
+            r#"{{"writer":"{}","sequence":{},"#,
+            self.name, self.sequence
+        );
+        let body = records.replacen('{', &numbered, 1);
+        self.writer.send(None, &body).await;
+        // After a timeout, the outcome can be `repeated`, which has no offsets.
+        self.writer.connection.expect_ok();
+    }
+}
+
+/// Returns the records per second.
+async fn numbered_rate(node: &ApiClient, load: &Load, clients: usize, seconds: f64) -> f64 {
+    let writers = join_all((0..clients).map(|_| NumberedWriter::connect(node, load))).await;
+    let request = async |writer: &mut NumberedWriter<'_>| writer.write().await;
+    let result = run_writers(seconds, 1, process::id(), writers, request).await;
+    result.records_per_second
 }
 
 /// Fills one of three nodes with this number of keys, and kills it.

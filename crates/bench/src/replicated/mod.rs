@@ -71,7 +71,7 @@ enum Part {
     Queues,
     /// Reads few and many partitions from a near and a far broker
     Reading,
-    /// Writes single records with and without an idempotency key
+    /// Writes single records with and without an idempotency key, and as numbered writers
     Keys,
     /// Measures the memory of an idempotency key, and the pause after the keys' owner is killed
     KeyTakeover,

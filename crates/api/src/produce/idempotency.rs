@@ -125,6 +125,9 @@ pub(crate) struct Stored {
     pub(crate) positions: Vec<RecordMetadata>,
     /// Whether an earlier request has written them.
     pub(crate) is_replayed: bool,
+    /// The note of the request that has written them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) note: String,
 }
 
 impl Stored {
@@ -156,9 +159,23 @@ pub(crate) async fn write_once(
     records: Arc<TransactionRequest>,
     body: Reservation,
 ) -> Result<Stored, Problem> {
+    write_once_with_note(request, idempotency, String::new(), records, body).await
+}
+
+/// Like [`write_once`], and stores a text with the key. Every repeat gets the first one back.
+///
+/// # Errors
+/// Those of [`write_once`].
+pub(crate) async fn write_once_with_note(
+    request: &mut RequestContext,
+    idempotency: Idempotency,
+    note: String,
+    records: Arc<TransactionRequest>,
+    body: Reservation,
+) -> Result<Stored, Problem> {
     // Boxed, because the future would enlarge that of requests without a key.
     Box::pin(async move {
-        let write = attach(request, idempotency, records, body).await?;
+        let write = attach(request, idempotency, note, records, body).await?;
         let to = WriterNode(Some(write.lane().routing_key()));
         let addressed = request.admit_call(to, write).await?;
         let mut call = request.call();
@@ -187,6 +204,7 @@ pub(crate) async fn write_once(
 async fn attach(
     request: &mut RequestContext,
     Idempotency { key, fingerprint }: Idempotency,
+    note: String,
     records: Arc<TransactionRequest>,
     body: Reservation,
 ) -> Result<WriteOnce, Problem> {
@@ -218,6 +236,7 @@ async fn attach(
         principal: principal.map(|principal| principal.name.clone()),
         key,
         fingerprint,
+        note,
         topics,
     })
 }
@@ -268,6 +287,8 @@ pub(super) struct WriteOnce {
     principal: Option<PrincipalName>,
     key: KeyHash,
     fingerprint: Fingerprint,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    note: String,
     topics: Vec<Destination>,
 }
 
@@ -327,6 +348,7 @@ impl OwnerCall for WriteOnce {
             lane: &lane,
             key: self.key,
             fingerprint: self.fingerprint,
+            note: self.note.clone(),
             records: Arc::clone(&records),
             body,
             identity: caller.kafka_identity(),
@@ -356,6 +378,7 @@ impl OwnerCall for WriteOnce {
         Ok(Stored {
             is_replayed: result.written_bytes.is_none(),
             positions: result.positions,
+            note: result.note,
         })
     }
 }

@@ -46,6 +46,7 @@ fn marker_commits(attempt: AttemptId) -> Commits {
 pub(super) struct Write {
     pub(super) key: KeyHash,
     pub(super) fingerprint: Fingerprint,
+    pub(super) note: String,
     pub(super) prepared: PreparedTransaction,
 }
 
@@ -227,7 +228,7 @@ fn logged_keys(writes: &[Write], mut positions: &[RecordMetadata]) -> Vec<Logged
     let logged = writes.iter().map(|write| {
         let own = positions.split_off(..write.prepared.records.all.len());
         let own = own.expect("each record has a position");
-        LoggedKey::new(write.key, write.fingerprint, own)
+        LoggedKey::new(write.key, write.fingerprint, own, write.note.clone())
     });
     logged.collect()
 }

@@ -17,6 +17,8 @@ use crate::{Error, RecordMetadata};
 const VERSION: u8 = 1;
 /// How many keys and positions together fill an entry. A repeated request reads its whole entry.
 const ITEMS_PER_ENTRY: usize = 1000;
+/// So many bytes of a note count as one of these items.
+const NOTE_BYTES_PER_ITEM: usize = 32;
 
 /// The random id of one attempt at a transaction.
 pub(super) type AttemptId = Uuid;
@@ -36,15 +38,22 @@ pub(super) struct LoggedKey {
     pub(super) key: KeyHash,
     pub(super) fingerprint: Fingerprint,
     positions: Vec<(Partition, Offset, Option<Timestamp>)>,
+    pub(super) note: String,
 }
 
 impl LoggedKey {
-    pub(super) fn new(key: KeyHash, fingerprint: Fingerprint, written: &[RecordMetadata]) -> Self {
+    pub(super) fn new(
+        key: KeyHash,
+        fingerprint: Fingerprint,
+        written: &[RecordMetadata],
+        note: String,
+    ) -> Self {
         let position = |it: &RecordMetadata| (it.partition, it.offset, it.timestamp);
         Self {
             key,
             fingerprint,
             positions: written.iter().map(position).collect(),
+            note,
         }
     }
 
@@ -77,7 +86,7 @@ impl Entry {
         let mut entries = Vec::<Self>::new();
         let mut items = 0;
         for key in keys {
-            let added = 1 + key.positions.len();
+            let added = 1 + key.positions.len() + key.note.len() / NOTE_BYTES_PER_ITEM;
             items += added;
             match entries.last_mut().filter(|_| items <= ITEMS_PER_ENTRY) {
                 Some(entry) => entry.keys.push(key),

@@ -40,6 +40,7 @@ const NO_MARKER_MAX_AGE: Duration = Duration::from_secs(5);
 pub(super) struct KeyedTask {
     pub(super) key: KeyHash,
     pub(super) fingerprint: Fingerprint,
+    pub(super) note: String,
     pub(super) request: Arc<TransactionRequest>,
     /// Its records, or the error that it gets unless its key is committed.
     pub(super) prepared: Result<PreparedTransaction, Error>,
@@ -186,6 +187,7 @@ impl Lane {
             writes.push(Write {
                 key: task.key,
                 fingerprint: task.fingerprint,
+                note: task.note.clone(),
                 prepared,
             });
             Ok(())
@@ -284,7 +286,7 @@ impl Lane {
         let mut positions = committed.positions.iter().copied();
         let Batch { jobs, refused, .. } = round.batch;
         let written = jobs.len();
-        for (job, Write { prepared, .. }) in jobs.into_iter().zip(round.writes) {
+        for (job, Write { prepared, note, .. }) in jobs.into_iter().zip(round.writes) {
             self.queue.note_written(&job);
             // On the embedded broker, the producers have counted the records.
             if !self.keys.has_embedded_broker() {
@@ -293,6 +295,7 @@ impl Lane {
             let own = positions.by_ref().take(prepared.records.all.len());
             job.answer(Ok(Answer::Written(KeyedResult {
                 positions: own.collect(),
+                note,
                 written_bytes: Some(prepared.bytes_by_topic().to_vec()),
             })));
         }

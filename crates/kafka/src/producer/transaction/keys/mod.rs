@@ -76,6 +76,8 @@ pub struct KeyedRequest<'a> {
     pub lane: &'a LaneName,
     pub key: KeyHash,
     pub fingerprint: Fingerprint,
+    /// A text that is stored with the key, and that every repeat gets back. Usually empty.
+    pub note: String,
     /// At least one, and at most [`MAX_RECORDS`](Self::MAX_RECORDS), for the topics of the lane.
     pub records: Arc<TransactionRequest>,
     /// The memory of the bytes from which the records were parsed.
@@ -96,6 +98,8 @@ impl KeyedRequest<'_> {
 pub struct KeyedResult {
     /// Where the records are, in their order.
     pub positions: Vec<RecordMetadata>,
+    /// The note of the request that has written them.
+    pub note: String,
     /// The bytes of keys, values and headers for each topic. `None` if an earlier request has written
     /// the records.
     pub written_bytes: Option<Vec<u64>>,
@@ -187,6 +191,7 @@ impl Keys {
         let KeyedRequest {
             key,
             fingerprint,
+            note,
             records,
             identity,
             principal,
@@ -220,6 +225,7 @@ impl Keys {
         let task = KeyedTask {
             key,
             fingerprint,
+            note,
             request: records,
             prepared,
         };
@@ -240,6 +246,7 @@ impl Keys {
                 }
                 Ok(KeyedResult {
                     positions: logged.positions(),
+                    note: logged.note,
                     written_bytes: None,
                 })
             }

@@ -29,7 +29,12 @@ fn logged(number: u8) -> LoggedKey {
         offset: Offset::new(300).unwrap(),
         timestamp: Some(Timestamp::from_millis(4)),
     };
-    LoggedKey::new(key(number), Fingerprint::of_parts(&[]), &[written])
+    LoggedKey::new(
+        key(number),
+        Fingerprint::of_parts(&[]),
+        &[written],
+        String::new(),
+    )
 }
 
 fn table(keys: u64) -> KeyTable {
@@ -77,6 +82,7 @@ fn version_1_of_the_log_keeps_its_bytes() {
     let lane = name.id("sluice");
     let mut logged = logged(1);
     logged.fingerprint = Fingerprint::of_records(&request(full_record()));
+    logged.note = "ab".to_owned();
     let entry = Entry {
         attempt: Uuid::from_u128(7),
         committed: Some(Uuid::from_u128(6)),
@@ -91,6 +97,7 @@ fn version_1_of_the_log_keeps_its_bytes() {
         "01ca4f717d2bf92078a2cf30188fea3595",   // one key
         "424f60ab0e16059f3154604aef685775",     // its fingerprint
         "0104d8040108",                         // one position
+        "026162",                               // its note
     ];
     assert_eq!(hex, stored.concat());
     assert_eq!(Entry::decode(&bytes, lane), Ok(Some(entry)));

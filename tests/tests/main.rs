@@ -21,6 +21,7 @@ mod one_call;
 mod operations;
 mod produce;
 mod queues;
+mod replies;
 mod rest_proxy;
 mod sessions;
 mod streams;

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! sessions/, queues/, admin/     the types of these APIs
-//! produce.rs, transactions.rs, topics.rs, streams.rs, pages.rs, schemas.rs, access.rs, health.rs   likewise
+//! produce.rs, transactions.rs, topics.rs, streams.rs, pages.rs, replies.rs, schemas.rs, access.rs, health.rs   likewise
 //! problem/                       error responses, and their codes
 //! fields.rs, by_partition.rs, filter.rs, time.rs   the types of fields that several APIs use
 //! schema.rs                      gives such a type its schema
@@ -29,6 +29,7 @@ pub mod pages;
 pub mod problem;
 pub mod produce;
 pub mod queues;
+pub mod replies;
 pub mod schema;
 pub mod schemas;
 pub mod sessions;

@@ -6,6 +6,7 @@
 //! produce/     writes records, also in transactions
 //! ingest/      writes bodies as they are: webhooks, logs, CloudEvents
 //! streams/     follows topics without a session, and reads them page by page
+//! replies/     writes a record, and waits for its reply
 //! one_call/    reads and writes with single requests, without a session
 //! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
 //! admin/       for operators: metrics, sessions, groups and their offsets, streams, events, nodes;
@@ -49,6 +50,7 @@ mod precondition;
 mod prelude;
 mod produce;
 mod queues;
+mod replies;
 mod rest_proxy;
 mod schemas;
 mod sessions;
@@ -85,6 +87,7 @@ static APIS: &[&ApiDefinition] = &[
     &produce::TRANSACTIONS_API,
     &queues::API,
     &streams::API,
+    &replies::API,
     &one_call::API,
     &schemas::API,
     &whoami::API,

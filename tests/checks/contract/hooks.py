@@ -39,6 +39,9 @@ POSITION_FIELDS = {"topic", "partition", "offset", "until_offset", "timestamp"}
 CONDITION_FIELDS = {"key", "key_base64", "tenant", "state", "reason", "kind", "from", "until"}
 SELECTOR_FIELDS = POSITION_FIELDS | CONDITION_FIELDS | {"all", "after"}
 
+# The members of a request for a reply whose valid values depend on other fields.
+DEPENDENT_FIELDS = {"key_schema", "value_schema", "key_message_type", "value_message_type", "headers"}
+
 # Refusals of requests that the description allows, with their reasons.
 REFUSALS = {
     "schema_registry_not_configured": "these nodes have no schema registry",
@@ -94,6 +97,8 @@ REFUSED_FIELDS = {
     "register_value_schema": "it depends on the format in the query",
     "topics": "either it or topic_pattern is required",
     "topic_pattern": "it must be a regular expression, and excludes topics",
+    "reply_topic": "it must differ from the request's topic",
+    "reply_topic_header": "it must differ from correlation_header",
     "validationToken": "it excludes a body, and markup",
     "version": "an id has no version",
     "subject": "it must not look like an id",
@@ -143,6 +148,13 @@ def before_call(context, case, kwargs):
             f"{base}/api/topics/events/produce?async=true", json={"records": [{"value": 1}]}, timeout=40
         )
         case.path_parameters = {"requestId": accepted.json()["requestId"]}
+    if phase == "examples" and case.path.endswith("/request"):
+        case.path_parameters = {"topic": "events"}
+        case.query = {"reply_topic": "orders", "timeout_ms": 0}
+    if phase == "examples" and case.path.endswith("/reply"):
+        cursor = requests.get(f"{base}/api/topics/orders/records", timeout=40).json()["cursor"]
+        case.path_parameters = {"topic": "orders"}
+        case.query = {"correlation_id": "1", "after": cursor, "timeout_ms": 0}
     if phase == "examples" and case.path.endswith("/receive") and isinstance(case.body, dict):
         # An earlier example may have deleted the queue, which only a PUT brings back.
         url = f"{base}/api/queues/{case.path_parameters['queue']}"
@@ -243,6 +255,8 @@ def give_time(case):
 
 
 def shorten_wait(case):
+    if case.path.endswith(("/request", "/reply")):
+        case.headers = {TIMEOUT: str(BARE_POLL), **(case.headers or {})}
     if not case.path.endswith(("/consume", "/receive")):
         return
     if not isinstance(case.body, dict):
@@ -332,6 +346,8 @@ def excuse(failure, case, response):
             return f"{code}: it takes a whole position that the queue has, or else a filter"
         if fields and fields <= {"partition", "offset"} and case.path.endswith("/records"):
             return f"{code}: an offset needs its partition, and excludes from"
+        if fields and case.path.endswith("/request") and fields - REFUSED_FIELDS.keys() <= DEPENDENT_FIELDS:
+            return f"{code}: a schema needs its format, and the node sets two of the headers"
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None

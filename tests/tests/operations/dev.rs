@@ -55,6 +55,27 @@ async fn a_request_with_an_idempotency_key_is_stored_once() {
 }
 
 #[tokio::test]
+async fn a_request_and_its_repeat_get_the_reply() {
+    let node = TestNode::builder().subcommand("dev");
+    let node = node.arg("--topic=payments:1").start().await;
+    let client = node.client();
+    let path = |wait_ms: u32| {
+        format!("/api/topics/payments/request?reply_topic=orders&timeout_ms={wait_ms}")
+    };
+    let order = json!({"value": {"total": 12.5}});
+    let pending = keys::post(&client, &path(0), "order", &order).await;
+    let pending = pending.expect(202);
+    let headers = json!({"kafka_correlationId": pending["correlation_id"]});
+    let reply = json!({"records": [{"value": {"accepted": true}, "headers": headers}]});
+    client.produce("orders", &[], reply).await.expect(200);
+    let followed = crate::replies::follow(&client, &pending, 30_000).await;
+    let repeat = keys::post(&client, &path(30_000), "order", &order).await;
+    for result in [followed, repeat] {
+        assert_eq!(result.expect(200)["reply"]["value"]["accepted"], true);
+    }
+}
+
+#[tokio::test]
 async fn a_queue_retries_redrives_and_begins_again_after_its_deletion() {
     let node = start().await;
     let queue = TestQueue::new(&node.client(), &["orders"]);

@@ -398,6 +398,11 @@ codes! {
         RequestNotFound = "request_not_found", 404, "No such request", Client, Refused {
             cause: "The asynchronous produce request is unknown, ended more than 30 minutes ago, or belongs to another principal.",
         }
+        ReplyLost = "reply_lost", 410, "The reply may have been deleted", Client, Failed {
+            cause: "The [request](../guides/request.md) is stored, and the reply topic does not have its reply. Kafka has deleted records that could have been the reply, or the topic was created again.",
+            retry: "No. A request without the same `Idempotency-Key` would be stored again.",
+            action: "Ask the backend for the outcome. Keep replies for longer than callers wait and retry.",
+        }
         TopicExists = "topic_exists", 409, "The topic exists", Client, Refused {
             cause: "The topic already exists, and was not changed.",
             action: "After a retry, this usually means that the first attempt succeeded.",

@@ -82,31 +82,45 @@ pub(super) fn parse_as(
     max_records: usize,
     errors: &mut FieldErrors,
 ) -> Result<ParsedBody, Problem> {
-    let mut parser = ProduceBodyParser {
-        shape,
-        body,
-        max_records,
-        errors,
-        has_errors: false,
-        header_count: 0,
-        records: None,
-        new_schemas: [None, None],
-        topics: Vec::new(),
-        members: Map::new(),
-    };
-    let mut json = serde_json::Deserializer::from_slice(body);
-    let read = AnyJson(&mut parser).deserialize(&mut json);
-    read.and_then(|()| json.end())
-        .map_err(|error| unreadable_body(body, &error))?;
+    let mut parser = ProduceBodyParser::new(shape, body, max_records, errors);
+    visit_body(body, &mut parser)?;
     if parser.records.is_none() && !parser.has_errors {
         parser.add_error("records", "is required");
     }
-    Ok(ParsedBody {
-        records: parser.records.unwrap_or_default(),
-        topics: parser.topics,
-        members: parser.members,
-        new_schemas: parser.new_schemas,
-    })
+    Ok(parser.finish())
+}
+
+/// Like [`parse_as`], for a body that is one record with these further members.
+///
+/// # Errors
+/// 400 if the body is not JSON.
+pub(super) fn parse_single(
+    members: &'static [&'static str],
+    body: &Bytes,
+    errors: &mut FieldErrors,
+) -> Result<ParsedBody, Problem> {
+    let shape = BodyShape {
+        members,
+        ..BodyShape::PRODUCE
+    };
+    let mut parser = ProduceBodyParser::new(shape, body, 1, errors);
+    let mut record_parser = RecordParser {
+        body_parser: &mut parser,
+        index: None,
+        record: ProducerRecord::default(),
+    };
+    visit_body(body, &mut record_parser)?;
+    let record = record_parser.record;
+    parser.records = Some(vec![record]);
+    parser.check_header_count("body");
+    Ok(parser.finish())
+}
+
+fn visit_body<'de>(body: &'de Bytes, visitor: impl JsonVisitor<'de>) -> Result<(), Problem> {
+    let mut json = serde_json::Deserializer::from_slice(body);
+    let read = AnyJson(visitor).deserialize(&mut json);
+    read.and_then(|()| json.end())
+        .map_err(|error| unreadable_body(body, &error))
 }
 
 /// The parser of the body, with the records that were read so far.
@@ -123,7 +137,60 @@ struct ProduceBodyParser<'b> {
     members: Map<String, Value>,
 }
 
-impl ProduceBodyParser<'_> {
+impl<'b> ProduceBodyParser<'b> {
+    fn new(
+        shape: BodyShape,
+        body: &'b Bytes,
+        max_records: usize,
+        errors: &'b mut FieldErrors,
+    ) -> Self {
+        Self {
+            shape,
+            body,
+            max_records,
+            errors,
+            has_errors: false,
+            header_count: 0,
+            records: None,
+            new_schemas: [None, None],
+            topics: Vec::new(),
+            members: Map::new(),
+        }
+    }
+
+    fn finish(self) -> ParsedBody {
+        ParsedBody {
+            records: self.records.unwrap_or_default(),
+            topics: self.topics,
+            members: self.members,
+            new_schemas: self.new_schemas,
+        }
+    }
+
+    /// Adds one of the members of the body's shape.
+    fn add_member(&mut self, name: String, text: &RawValue) {
+        if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
+            match new_schema::parse(Some(text).filter(|text| text.get() != NULL)) {
+                Ok(schema) => self.new_schemas[at] = schema,
+                Err(message) => self.add_error(name, message),
+            }
+        } else if let Ok(value) = parse_scalar(text) {
+            self.members.insert(name, value);
+        } else {
+            self.add_error(name, "is not a valid text or number");
+        }
+    }
+
+    fn check_header_count(&mut self, field: &str) {
+        let header_count = self.header_count;
+        let max_headers = ProduceRequest::MAX_HEADERS;
+        if header_count > max_headers {
+            let message =
+                format!("must have at most {max_headers} headers in total, not {header_count}");
+            self.add_error(field, message);
+        }
+    }
+
     fn add_error(&mut self, field: impl Into<String>, message: impl Into<String>) {
         self.has_errors = true;
         self.errors.add(field, message);
@@ -151,21 +218,14 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
             }
             let name = name.into_owned();
             let text = map.next_value::<&RawValue>()?;
-            if !self.shape.members.contains(&name.as_str()) {
+            if self.shape.members.contains(&name.as_str()) {
+                self.add_member(name, text);
+            } else {
                 let known = [&["records"], self.shape.members].concat().join(", ");
                 self.add_error(
                     name,
                     format!("is not a field of this request, which has {known}"),
                 );
-            } else if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
-                match new_schema::parse(Some(text).filter(|text| text.get() != NULL)) {
-                    Ok(schema) => self.new_schemas[at] = schema,
-                    Err(message) => self.add_error(name, message),
-                }
-            } else if let Ok(value) = parse_scalar(text) {
-                self.members.insert(name, value);
-            } else {
-                self.add_error(name, "is not a valid text or number");
             }
         }
         Ok(())
@@ -187,7 +247,7 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
         while count < parser.max_records {
             let mut record_parser = RecordParser {
                 body_parser: parser,
-                index: count,
+                index: Some(count),
                 record: ProducerRecord::default(),
             };
             if seq
@@ -211,13 +271,7 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
                 format!("must have {min_records} to {max_records} records, not {count}"),
             );
         }
-        if parser.header_count > ProduceRequest::MAX_HEADERS {
-            let header_count = parser.header_count;
-            let max_headers = ProduceRequest::MAX_HEADERS;
-            let message =
-                format!("must have at most {max_headers} headers in total, not {header_count}");
-            parser.add_error("records", message);
-        }
+        parser.check_header_count("records");
         parser.records = Some(records);
         Ok(())
     }
@@ -249,13 +303,22 @@ const RECORD_MEMBERS: [&str; 12] = [
 /// A parser of one record.
 struct RecordParser<'r, 'b> {
     body_parser: &'r mut ProduceBodyParser<'b>,
-    index: usize,
+    /// Its place in `records`, or `None` if the record is the whole body.
+    index: Option<usize>,
     record: ProducerRecord,
+}
+
+/// Returns how errors name a part of a record. `path` is empty, or begins with a dot.
+fn field_name(index: Option<usize>, path: &str) -> String {
+    match index {
+        Some(index) => format!("records[{index}]{path}"),
+        None => path.strip_prefix('.').unwrap_or("body").to_owned(),
+    }
 }
 
 impl RecordParser<'_, '_> {
     fn add_error(&mut self, path: &str, message: impl Into<String>) {
-        let field = format!("records[{}]{path}", self.index);
+        let field = field_name(self.index, path);
         self.body_parser.add_error(field, message);
     }
 
@@ -297,7 +360,7 @@ impl RecordParser<'_, '_> {
             .last()
             .filter(|last| Some(last.as_str()) == name);
         let topic = same.cloned().or_else(|| {
-            let path = format!("records[{}].topic", self.index);
+            let path = field_name(self.index, ".topic");
             let value = parse_scalar(text).unwrap_or_default();
             Some(parser.errors.parse::<ApiTopicName>(&path, value)?.0)
         });
@@ -314,9 +377,13 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
         let has_topics = self.body_parser.shape.has_topics;
         let mut topic = None;
         let members = &RECORD_MEMBERS[usize::from(!has_topics)..];
+        let of_body: &[&str] = match self.index {
+            Some(_) => &[],
+            None => self.body_parser.shape.members,
+        };
         let mut seen = SeenMembers::default();
         while let Some(FieldName(name)) = map.next_key()? {
-            if seen.repeats(&name, members) {
+            if seen.repeats(&name, members.iter().chain(of_body)) {
                 self.add_error(&format!(".{name}"), REPEATED);
             }
             match &*name {
@@ -352,9 +419,13 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     self.record.is_value_base64 =
                         self.parse_encoding(".value_encoding", map.next_value()?);
                 }
+                other if of_body.contains(&other) => {
+                    self.body_parser
+                        .add_member(other.to_owned(), map.next_value()?);
+                }
                 _ => {
                     map.next_value::<IgnoredAny>()?;
-                    let known = members.join(", ");
+                    let known = [members, of_body].concat().join(", ");
                     let message = format!("is not a field of a record, which has {known}");
                     self.add_error(&format!(".{name}"), message);
                 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! records.rs   writes the records of a request
+//! single.rs    parses and writes a body that is one record
 //! status.rs    returns the results of a request with `async=true`
 //! transactions.rs       writes records in transactions, also together with a commit
 //! transaction_input.rs  parses their records
@@ -16,6 +17,7 @@ pub(crate) mod idempotency;
 pub(crate) mod new_schema;
 mod records;
 pub(crate) mod schema_choice;
+pub(crate) mod single;
 mod status;
 #[cfg(test)]
 mod tests;

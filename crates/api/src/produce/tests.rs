@@ -12,7 +12,8 @@ use sluice_kafka::ProducerRecord;
 use sluice_types::{Partition, Timestamp};
 
 use super::API;
-use super::body::parse;
+use super::body::{parse, parse_single};
+use super::single::MEMBERS;
 use crate::tests::{described_alone, example_of};
 
 fn parse_produce(body: &str) -> Result<Vec<ProducerRecord>, Problem> {
@@ -64,6 +65,18 @@ fn the_body_is_described_with_the_fields_that_are_parsed() {
         let described: Vec<_> = schema["properties"].as_object().unwrap().keys().collect();
         assert_eq!(described, parsed, "{name}");
     }
+}
+
+#[test]
+fn a_single_record_is_described_with_the_fields_that_are_parsed() {
+    let mut errors = FieldErrors::default();
+    parse_single(&MEMBERS, &Bytes::from(r#"{"x": 1}"#), &mut errors).unwrap();
+    let (_, known) = errors.0[0].message.split_once("which has ").unwrap();
+    let mut parsed = Vec::from_iter(known.split(", "));
+    parsed.sort_unstable();
+    let document = described_alone(&crate::replies::API);
+    let described = document["components"]["schemas"]["RequestRecord"]["properties"].as_object();
+    assert_eq!(Vec::from_iter(described.unwrap().keys()), parsed);
 }
 
 #[test]

@@ -8,15 +8,15 @@ use sluice_calls::AttachedRecords;
 use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest, Transactions};
-use sluice_kafka::{Compression, ProduceRequest};
+use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 
 use super::body::{BodyShape, ParsedBody, parse_as};
 use super::schema_choice::{check_chosen_schemas, choose_schema, require_schema_format};
 use crate::prelude::*;
 
-/// How the records of a transaction are written.
+/// How the records of a request are written, to whichever topic.
 #[derive(Clone, Serialize, Deserialize)]
-struct WriteSettings {
+pub(super) struct WriteSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_format: Option<Format>,
     value_format: Format,
@@ -26,7 +26,7 @@ struct WriteSettings {
 }
 
 impl WriteSettings {
-    fn new(query: TransactionQuery, default_compression: Compression) -> Self {
+    pub(super) fn new(query: TransactionQuery, default_compression: Compression) -> Self {
         Self {
             key_format: query.key_format.map(|format| format.0),
             value_format: query.value_format.0,
@@ -35,6 +35,20 @@ impl WriteSettings {
             compression: query
                 .compression
                 .map_or(default_compression, |chosen| chosen.0),
+        }
+    }
+
+    pub(super) fn request(&self, topic: TopicName, records: Vec<ProducerRecord>) -> ProduceRequest {
+        ProduceRequest {
+            topic,
+            key_format: self.key_format,
+            value_format: self.value_format,
+            key_schema: self.key_schema.clone(),
+            value_schema: self.value_schema.clone(),
+            compression: self.compression,
+            is_async: false,
+            is_converted: false,
+            records,
         }
     }
 }
@@ -198,17 +212,7 @@ fn group_by_topic(
             break;
         }
         if known.is_none() {
-            topics.push(ProduceRequest {
-                topic,
-                key_format: settings.key_format,
-                value_format: settings.value_format,
-                key_schema: settings.key_schema.clone(),
-                value_schema: settings.value_schema.clone(),
-                compression: settings.compression,
-                is_async: false,
-                is_converted: false,
-                records: Vec::new(),
-            });
+            topics.push(settings.request(topic, Vec::new()));
         }
         order.push((index, topics[index].records.len()));
         topics[index].records.push(record);

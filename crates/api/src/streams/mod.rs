@@ -7,7 +7,7 @@
 //! ```
 
 mod page;
-mod query;
+pub(crate) mod query;
 mod topic;
 
 use crate::prelude::*;

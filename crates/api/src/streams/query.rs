@@ -78,7 +78,7 @@ impl Input for StreamRequest {
 }
 
 /// Returns the format that the parameters `key_format`, `value_format` and `as_text` select.
-pub(super) fn requested_format(
+pub(crate) fn requested_format(
     request: &RequestContext,
     formats: [Option<ApiFormat>; 2],
     as_text: Option<Flag>,

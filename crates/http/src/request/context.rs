@@ -434,6 +434,13 @@ impl RequestContext {
         self.attached_records = Some(records);
     }
 
+    /// Frees what a request has used to write its records, so that it can wait without limiting other
+    /// writes: their memory, and its place in the window of its flow.
+    pub fn end_writing(&mut self) {
+        self.attached_records = None;
+        self.gate.leave_window(None);
+    }
+
     /// Returns the records that are [attached](Self::attach_records) to the request.
     ///
     /// # Errors

@@ -86,6 +86,8 @@ pub(super) fn usage_of(method: &str, path: &str, topic: &str) -> (Access, u16, V
         ("GET" | "OPTIONS", "/api/topics/{topic}/ingest") => (Public, 200, json!(null)),
         ("POST", "/api/topics/{topic}/ingest") => (WithRights, 200, json!({"any": "body"})),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record),
+        ("POST", "/api/topics/{topic}/request") => (WithRights, 202, json!({"value": 1})),
+        ("GET", "/api/topics/{topic}/reply") => (WithRights, 202, json!(null)),
         ("GET", "/api/topics/{topic}") => (WithRights, 200, json!(null)),
         ("POST", "/api/topics") => (WithRights, 201, json!({"topic": unique("billing.new")})),
         ("PATCH", "/api/topics/{topic}") => (WithRights, 200, json!({"partitions": 2})),
@@ -254,6 +256,17 @@ pub(super) async fn call_of(
         .replace("{writer}", "w");
     if path.ends_with("/ingest") && method == "GET" {
         path.push_str("?allow_get=true");
+    }
+    if path.ends_with("/request") {
+        let replies = unique("billing.replies");
+        node.kafka().await.create_topic(&replies, 1).await.unwrap();
+        path += &format!("?reply_topic={replies}&timeout_ms=0");
+    }
+    if path.ends_with("/reply") {
+        let page = format!("/api/topics/{topic}/records?max_records=1");
+        let page = billing.call(Method::GET, &page, ()).await.expect(200);
+        let cursor = page.str_field("cursor");
+        path += &format!("?correlation_id=1&after={cursor}&timeout_ms=0");
     }
     if path.ends_with("{queue}/messages") {
         path.push_str("?state=waiting");

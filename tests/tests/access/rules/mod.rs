@@ -12,6 +12,7 @@
 //! sessions.rs        the rules of a running cluster change, and the limit of sessions
 //! migration.rs       access control is turned on while there are sessions
 //! queues.rs          who may work on a queue, view it and manage it
+//! replies.rs         the rights of a request that waits for its reply
 //! lost_rights.rs     the in-flight messages of a principal that loses a right
 //! visibility.rs      what principals learn about themselves, topics, queues and lost requests
 //! teams.rs           a principal looks after its own groups on the client port
@@ -43,6 +44,7 @@ mod migration;
 mod modes;
 mod placeholders;
 mod queues;
+mod replies;
 mod request_forms;
 mod session_ids;
 mod session_owners;

@@ -49,7 +49,7 @@ test-costs: ## list the ten integration tests that have used the most CPU time i
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p
 
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract soak-credentials \
-	librdkafka balancers stream-clients serializers senders rest-clients generated-clients runtimes fluent-bit rust-guide install-check skew
+	librdkafka balancers stream-clients serializers senders replies rest-clients generated-clients runtimes fluent-bit rust-guide install-check skew
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 SIMULATION = $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation --
 .PHONY: $(SOAK_PARTS) notices
@@ -198,6 +198,9 @@ stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium an
 
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
 	$(TOOLS)/serializers/bin/python tests/checks/check-serializers $(ARGS)
+
+replies: ## let a Spring Boot and a NestJS service reply to requests while nodes are killed (Python, Node, JDK, Maven)
+	tests/checks/check-replies $(ARGS)
 
 rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python, Node; Debian: haproxy)
 	tests/checks/check-rest-clients $(ARGS)

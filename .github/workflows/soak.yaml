@@ -30,6 +30,7 @@ jobs:
           - { target: stream-clients, debian: chromium nginx-light }
           - { target: serializers }
           - { target: senders, debian: prometheus-alertmanager syslog-ng-mod-http }
+          - { target: replies }
           - { target: rest-clients, debian: haproxy }
           - { target: generated-clients }
           - { target: runtimes }

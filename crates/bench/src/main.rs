@@ -27,6 +27,7 @@ mod load;
 mod partitions;
 mod queue;
 mod replicated;
+mod request;
 mod stream;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -61,6 +62,7 @@ enum Benchmark {
     Forward(forward::Options),
     Queue(queue::Options),
     Stream(stream::Options),
+    Request(request::Options),
 }
 
 // All HTTP clients use one thread, because they share the CPU with the measured processes.
@@ -89,5 +91,6 @@ async fn main() -> Result<(), Error> {
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Queue(options) => queue::run(kafka, options).await,
         Benchmark::Stream(options) => stream::run(kafka, options).await,
+        Benchmark::Request(options) => request::run(kafka, options).await,
     }
 }

@@ -117,7 +117,9 @@ def before_call(context, case, kwargs):
         if case.query and case.query.get("after"):
             case.query.pop("after")
     wait = (case.query or {}).get("timeout_ms")
-    if case.path.endswith("/records") and is_time(wait) and WAIT < int(wait) <= LONGEST_WAIT:
+    if case.path.endswith(("/records", "/request", "/reply")) and is_time(wait) and WAIT < int(wait) <= LONGEST_WAIT:
+        case.query["timeout_ms"] = WAIT
+    if case.path.endswith(("/request", "/reply")) and case.query and wait is None:
         case.query["timeout_ms"] = WAIT
     if case.path.endswith("/ingest") and case.method.upper() == "GET":
         case.query = {**(case.query or {}), "allow_get": "true"}
@@ -255,8 +257,6 @@ def give_time(case):
 
 
 def shorten_wait(case):
-    if case.path.endswith(("/request", "/reply")):
-        case.headers = {TIMEOUT: str(BARE_POLL), **(case.headers or {})}
     if not case.path.endswith(("/consume", "/receive")):
         return
     if not isinstance(case.body, dict):

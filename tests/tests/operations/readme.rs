@@ -241,6 +241,8 @@ async fn the_key_of_the_page_on_security_reads_one_topic() {
     assert_eq!(run_curl(&client, &without_key).await.status, 401);
     let other_topic = read.replace("/orders", "/events");
     assert_eq!(run_curl(&client, &other_topic).await.status, 403);
+    let teams_console = client.call(Method::GET, "/console", ()).await;
+    teams_console.expect(200);
 }
 
 #[test]

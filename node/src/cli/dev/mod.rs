@@ -200,10 +200,11 @@ async fn run_node(
 }
 
 /// Returns the options of a node, and lets everybody create topics unless access rules say otherwise.
-/// For the embedded broker, this also sets the properties of Kafka consumers that suit it, if they are
-/// not configured.
+/// With an access file, teams get their console. For the embedded broker, this also sets the properties of
+/// Kafka consumers that suit it, if they are not configured.
 pub(crate) fn node_options(config: &mut Config, has_embedded_broker: bool) -> Options {
     config.access.anyone_manages_topics = true;
+    config.http.console |= config.access.file.is_some();
     // The broker is new, and on this machine.
     config.admin.late_commit_window = std::time::Duration::ZERO;
     if has_embedded_broker {

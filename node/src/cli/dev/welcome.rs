@@ -89,6 +89,7 @@ The others take over its sessions, and it starts again after 10 seconds.
                 r#"Access control is on, with the rules of {file}.
 Each request needs an API key: write yours instead of KEY. For the commands below,
 its role needs read = ["orders"] and groups = ["demo"].
+A key without the right admin can use the teams' console: {url}/console
 
 "#,
                 file = file.display(),
@@ -191,6 +192,7 @@ mod tests {
             "sluice-0  4242     http://localhost:8082",
             "kill -9 4242",
             "the rules of access.toml",
+            "console: http://localhost:8081/console",
             "groups = [\"demo\"]",
             "\"group_id\":\"demo\"",
             "curl -H 'Authorization: Bearer KEY' 'http://localhost:8081/messages/orders",

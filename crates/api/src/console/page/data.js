@@ -34,6 +34,12 @@ export const isTeam = () => user.me?.port === 'client_port';
 /** `isProblem` says whether the error is a response from Sluice. */
 const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });
 
+/**
+ * Whether the node has refused a request, so that the data from before are no longer valid.
+ * @param {Failure} error
+ */
+export const isRefusal = ({ status = 0 }) => status >= 400 && status < 500 && status !== 429;
+
 /** A string is JSON already. It is sent as it is. */
 const bodyText = body => (typeof body === 'string' ? body : JSON.stringify(body));
 
@@ -129,8 +135,7 @@ export function useData(path, interval = 2000, read = null) {
         if (!isOver) setState({ path, data, at: Date.now() });
       } catch (error) {
         if (error.status === 403) pause = FORBIDDEN_INTERVAL;
-        const isRefusal = error.status >= 400 && error.status < 500 && error.status !== 429;
-        if (!isRefusal) markStale({ error });
+        if (!isRefusal(error)) markStale({ error });
         else if (!isOver) setState({ path, error });
       }
       clearTimeout(late);

@@ -106,11 +106,18 @@ export function FormError({ error }) {
 export function Dialog({ label, question, method = 'POST', path, body, done, precondition, danger, isIncomplete, inputs, run = sendOnce, children }) {
   const dialog = useRef();
   const running = useRef();
+  const view = useRef(location.hash);
   const [fields, setFields] = useState({});
   const [{ isBusy, isStopping, result, error }, setState] = useState({});
   useLayoutEffect(() => {
+    // A question belongs to its view, which the browser's Back leaves. The result of a running request must still be shown.
+    const leave = () => !running.current && location.hash !== view.current && show(null);
+    addEventListener('hashchange', leave);
     dialog.current.showModal();
-    return () => running.current?.abort();
+    return () => {
+      removeEventListener('hashchange', leave);
+      running.current?.abort();
+    };
   }, []);
   // The button that had the focus is gone or disabled by now.
   useLayoutEffect(() => void (result && dialog.current.querySelector('.close').focus()), [result]);
@@ -127,6 +134,8 @@ export function Dialog({ label, question, method = 'POST', path, body, done, pre
       .then(response => ({ result: done?.(response) }))
       .catch(error => ({ error }));
     running.current = null;
+    // `done` may have opened another view.
+    view.current = location.hash;
     setState(outcome);
     if ('result' in outcome && !outcome.result) dialog.current?.close();
     document.dispatchEvent(new Event('changed'));

@@ -64,7 +64,7 @@ export function Messages({ queue, query }) {
   const cancel = html`<${DialogButton} danger label="Cancel these messages"><${CancelSelected} name=${name} selector=${selector} /><//>`;
   const columns = [
     ['Message', message => [messageLink(name, message), message.timestamp != null && html`<p class="faint">Written ${ago(message.timestamp)}</p>`]],
-    ['Key', message => keyOf(name, message), 'wide cut'],
+    ['Key', message => keyOf(name, message), 'cut'],
     queue.tenant_header && ['Tenant', message => storedKey(message.tenant), 'wide cut'],
     ['State', stateBadge],
     ['Attempts', message => number(message.delivery_count), 'n wide'],
@@ -74,7 +74,7 @@ export function Messages({ queue, query }) {
   ];
   return html`
     <${Filters} queue=${queue} query=${query} clears=${['position']}>
-      <${Search} query=${query} name="position" label="Position, as orders/0/17" clears=${Object.keys(selector)} />
+      <${Search} query=${query} name="position" label="Position" example="orders/0/17" clears=${Object.keys(selector)} />
     <//>
     <div class="toolbar">
       ${STATES.map(state => html`<${Chip} query=${query} name="state" value=${state} clears=${['position']}>${words(state)}<//>`)}

@@ -1,6 +1,7 @@
 // The parts of which all views are made.
 
 import { curl, link, setQuery } from './data.js';
+import { exactDuration } from './durations.js';
 import { html, useEffect, useRef, useState } from './preact.js';
 
 export const PAGE_SIZE = 50;
@@ -13,12 +14,14 @@ export const words = code => code[0].toUpperCase() + code.slice(1).replaceAll('_
 export const clock = at => new Date(at).toLocaleTimeString('en-GB');
 export const dateTime = at => new Date(at).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' });
 
+/** Shows a measured time, rounded down. A setting needs `exactDuration`. */
 export function duration(ms) {
   if (ms == null) return NONE;
   const s = Math.max(0, Math.floor(ms / 1000));
   if (s < 120) return `${s} s`;
   if (s < 7200) return `${Math.floor(s / 60)} min`;
-  return s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} d`;
+  const precision = s < 172800 ? 60 : 3600;
+  return exactDuration((s - (s % precision)) * 1000);
 }
 
 export const ago = at => html`
@@ -91,7 +94,7 @@ export function Page({ title, parent, within, sources, actions, children }) {
     <header>
       <h1>${parent && html`<a href=${link(parent)}>${words(parent)}</a><span class="faint">/</span>`}${within && html`${to(parent, within)}<span class="faint">/</span>`}<span>${title}</span></h1>
       ${main?.data && refused !== main && (stale ? badge('warn', 'Stale') : main.isPaused ? badge('plain', 'Paused') : badge('plain', 'Live view'))}
-      <div class="actions">${actions}${main && html`<${Copy} value=${curl(main.path)} />`}</div>
+      <div class="actions">${actions}${main?.path && html`<${Copy} value=${curl(main.path)} />`}</div>
     </header>
     ${
       stale &&
@@ -175,7 +178,7 @@ export const fieldValue = input => (input.inputMode === 'numeric' ? plainNumber(
 const without = names => Object.fromEntries(names.map(name => [name, null]));
 
 /** A field for the parameter `name` of the URL. Using it removes the parameters in `clears`. With `isExact`, outer spaces count. */
-export function Search({ query, name = 'search', label, clears = [], inputmode, isExact }) {
+export function Search({ query, name = 'search', label, example, clears = [], inputmode, isExact }) {
   const [field, timer] = [useRef(), useRef()];
   useEffect(() => {
     if (document.activeElement !== field.current) field.current.value = query[name] ?? '';
@@ -186,7 +189,7 @@ export function Search({ query, name = 'search', label, clears = [], inputmode, 
     const typed = fieldValue(field.current);
     timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: isExact ? typed : typed.trim() }), 200);
   };
-  return html`<input type="search" name=${name} ref=${field} inputmode=${inputmode} placeholder=${label} aria-label=${label} onInput=${input} />`;
+  return html`<label>${label}<input type="search" name=${name} ref=${field} inputmode=${inputmode} placeholder=${example} onInput=${input} /></label>`;
 }
 
 /** The value of a `datetime-local` field. */
@@ -194,7 +197,7 @@ export const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 
 
 /** A field for the parameter `name` of the URL, which is a time in milliseconds. */
 export const TimeField = ({ query, name, label, clears = [] }) => html`
-  <label class="inline faint">${label}
+  <label>${label}
     <input type="datetime-local" name=${name} step="1" value=${query[name] ? localTime(Number(query[name])) : ''}
       onChange=${event => setQuery({ ...without(clears), [name]: new Date(event.target.value).getTime() || null })} />
   </label>`;

@@ -1,9 +1,10 @@
 // One queue: its figures, its status, and the tabs for its messages, dead letters and replays.
 
 import { Alerts, QueueCharts, useAlerts } from './alerts.js';
-import { link, unchanged, useData, withQuery } from './data.js';
+import { isTeam, link, unchanged, useData, withQuery } from './data.js';
 import { DeadLetters } from './dead-letters.js';
 import { Action } from './dialog.js';
+import { exactDuration } from './durations.js';
 import { Messages } from './messages.js';
 import { HandOver, MoveQueue } from './moving.js';
 import {
@@ -72,10 +73,10 @@ function Workers({ name }) {
 }
 
 const StuckMessages = ({ queue }) => html`
-  <${Card} title="Stuck messages" aside=${html`<span class="faint">Failing or in flight for more than ${duration(queue.alert_after_ms)}</span>`}>
+  <${Card} title="Stuck messages" aside=${html`<span class="faint">Failing or in flight for more than ${exactDuration(queue.alert_after_ms)}</span>`}>
     <${Table} rows=${queue.stuck} columns=${[
       ['Message', it => messageLink(queue.queue, it)],
-      ['Key', it => storedKey(it.key), 'wide cut'],
+      ['Key', it => storedKey(it.key), 'cut'],
       ['Stuck for', it => duration(it.stuck_ms), 'n'],
       ['State', it => (it.in_flight ? 'In flight' : 'Retrying'), 'wide'],
       ['Worker', it => text(it.worker), 'wide cut'],
@@ -96,7 +97,7 @@ const BlockedKeys = ({ queue }) => html`
     <${Table} rows=${queue.blocked_keys} columns=${[
       ['Key', it => (it.key == null ? html`<span class="faint">Hidden</span>` : storedKey(it.key)), 'name'],
       ['Blocked', ({ key, blocked }) => countLink(queue.queue, blocked, { key: exact(key), state: 'blocked' }), 'n'],
-      ['First message', it => messageLink(queue.queue, it), 'wide'],
+      ['First message', it => messageLink(queue.queue, it)],
       ['State', waitsFor],
       ['Attempts', it => number(it.delivery_count), 'n wide'],
       ['Last error', it => text(it.reason), 'wide prose'],
@@ -200,6 +201,13 @@ function Actions({ queue }) {
   return html`${queue.retrying > 0 && retry}<${StartReplay} key="replay" queue=${queue} />${queue.paused ? whilePaused : pause}<${HandOver} queue=${queue} />`;
 }
 
+/** A team's list lacks the queues that it may not view, such as one on which it only works. The node says which right is missing. */
+function UnlistedQueue({ name }) {
+  const { error } = useData(isTeam() ? `api/queues/${encodeURIComponent(name)}` : null);
+  if (!isTeam() || error?.status === 404) return html`<${Notice} tone="plain" title="There is no such queue." />`;
+  return error && html`<${Notice} tone="plain" title="This queue cannot be shown.">${error.message}<//>`;
+}
+
 const TABS = { status: Status, messages: Messages, dead_letters: DeadLetters, replays: Replays };
 
 export function Queue({ name, query }) {
@@ -230,7 +238,7 @@ export function Queue({ name, query }) {
             )}
             </div>
             <${TABS[tab]} queue=${queue} query=${query} alerts=${alerts} />`
-        : html`<${Notice} tone="plain" title="There is no such queue." />`
+        : html`<${UnlistedQueue} name=${name} />`
     }
   <//>`;
 }

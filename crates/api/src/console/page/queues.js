@@ -1,7 +1,7 @@
 // The list of queues.
 
 import { alertBadge, useAlerts } from './alerts.js';
-import { link, useData } from './data.js';
+import { isTeam, link, useData } from './data.js';
 import { CreateQueue } from './moving.js';
 import { badge, Card, countLink, duration, number, Page, Pager, pageOf, Search, Table, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
@@ -64,10 +64,12 @@ export function Queues({ query }) {
   const list = useData('api/queues');
   const alerts = useAlerts();
   const queues = list.data?.queues.filter(it => [it.queue, ...it.topics].some(name => name.includes(query.search ?? ''))) ?? [];
+  const none = query.search ? 'No queue matches.' : 'There are no queues.';
+  const hidden = isTeam() && ' The list has only those that you may view, which needs the right view_queues.';
   return html`<${Page} title="Queues" sources=${[list]} actions=${list.data && html`<${CreateQueue} />`}>
     <div class="toolbar"><${Search} query=${query} label="Search queue or topic" /></div>
     <${Card}>
-      <${Table} rows=${pageOf(queues, query)} rowKey=${it => it.queue} empty=${query.search ? 'No queue matches.' : 'There are no queues.'}
+      <${Table} rows=${pageOf(queues, query)} rowKey=${it => it.queue} empty=${[none, hidden]}
         columns=${[...columns(alerts), ['Topics', it => topicLinks(it.topics), 'wide cut']]} />
       <${Pager} total=${queues.length} query=${query} />
     <//>

@@ -189,7 +189,7 @@ function RecordRow({ record, note, startsOpen }) {
     <details open=${isOpen} ontoggle=${(/** @type {{target: HTMLDetailsElement}} */ event) => setOpen(event.target.open)}>
       <summary>
         <time>${recordTime(record.timestamp)}</time>
-        <span class="faint wide">${record.partition} / ${record.offset}</span>
+        <span class="faint">${record.partition} / ${record.offset}</span>
         <span>${storedPart(record, 'key')}</span>
         <span>${note && html`<b>${note}</b> `}${delay}${storedPart(record, 'value')}</span>
       </summary>
@@ -211,7 +211,7 @@ export function Records({ records, note, actions, isFirstOpen, empty }) {
     </div>`;
   return html`
     <div class="records">
-      <div class="heading"><span>Local time</span><span class="wide">Partition / offset</span><span>Key</span><span>Value</span></div>
+      <div class="heading"><span>Local time</span><span>Partition / offset</span><span>Key</span><span>Value</span></div>
       ${records.map(row)}
     </div>`;
 }

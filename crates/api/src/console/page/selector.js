@@ -24,15 +24,15 @@ export function parsePosition(text) {
 
 /** The fields of the selector. Using one removes the parameters in `clears` from the URL. */
 export const Filters = ({ queue, query, clears, children }) => html`
-  <div class="toolbar filters">
+  <div class="toolbar">
     <${Search} query=${query} clears=${clears} ...${query.key_base64 ? { name: 'key_base64', label: 'Key in base64' } : { name: 'key', label: 'Key', isExact: true }} />
     ${(queue.tenant_header || query.tenant) && html`<${Search} query=${query} clears=${clears} name="tenant" isExact label="Tenant" />`}
     <${Search} query=${query} clears=${clears} name="reason" label="Error begins with" />
     ${children}
   </div>
-  <div class="toolbar filters">
+  <div class="toolbar">
     <${TimeField} query=${query} clears=${clears} name="from" label="Written from" />
-    <${TimeField} query=${query} clears=${clears} name="until" label="until" />
+    <${TimeField} query=${query} clears=${clears} name="until" label="Until" />
   </div>`;
 
 /** Repeats a selector in a dialog, so that nobody confirms another one than they think. */

@@ -2,6 +2,7 @@
 
 import { link, unchanged, useData, withQuery } from './data.js';
 import { Action } from './dialog.js';
+import { exactDuration } from './durations.js';
 import {
   ago,
   badge,
@@ -100,7 +101,7 @@ export function Sessions({ query }) {
         empty=${
           isFiltered
             ? html`No session matches. Look for ended sessions in the <a href=${link('events', null, { consumer_id: search })}>events</a>.`
-            : 'There are no sessions. A client creates one with POST /api/consumers/subscribe.'
+            : 'There are no sessions that you may see. A client creates one with POST /api/consumers/subscribe.'
         } />
       <${Pager} total=${total} query=${query} />
     <//>
@@ -162,7 +163,9 @@ export function Session({ name }) {
             <${Facts} large facts=${{
               Lag: [number(live?.lag_records), html`<span class="faint"> ${live?.lag_records === 1 ? 'record' : 'records'}</span>`],
               Behind: behind(live),
-              Idle: live?.poll_waiting ? 'Polling' : [duration(live?.idle_ms), html`<span class="faint"> of ${duration(consumer.session_timeout_ms)}</span>`],
+              Idle: live?.poll_waiting
+                ? 'Polling'
+                : [duration(live?.idle_ms), html`<span class="faint"> of ${exactDuration(consumer.session_timeout_ms)}</span>`],
               Partitions: number(live?.partitions),
             }} />
             <div class="columns">

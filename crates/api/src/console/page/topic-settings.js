@@ -1,10 +1,12 @@
 // @ts-check
 // The settings of a topic, and the dialogs that create, change, empty and delete topics.
 
-import { link, unchanged, useData, withQuery } from './data.js';
+import { link, unchanged, withQuery } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
-import { Card, count, Table, useFields } from './parts.js';
+import { exactDuration, parseDuration } from './durations.js';
+import { Card, count, plainNumber, Table, useFields } from './parts.js';
 import { html, useState } from './preact.js';
+import { UnreadRecords, useReaders } from './topic-readers.js';
 
 /**
  * @typedef {object} Topic The response of `GET /api/topics/{topic}`.
@@ -50,49 +52,42 @@ function PartitionsForm({ topic }) {
     <//>`;
 }
 
+/**
+ * Returns the value for Kafka, which takes neither units nor separators. Leaves any other text for Kafka to refuse.
+ * @param {string} name
+ * @param {string} typed
+ */
+function settingValue(name, typed) {
+  if (name.endsWith('.ms')) return String(parseDuration(typed) ?? plainNumber(typed));
+  return name.endsWith('.bytes') ? plainNumber(typed) : typed;
+}
+
+/**
+ * Adds the duration to a value in milliseconds. The largest number means never.
+ * @param {string} name
+ * @param {string} [value]
+ */
+function withDuration(name, value) {
+  const milliseconds = Number(value);
+  const isDuration = name.endsWith('.ms') && Number.isSafeInteger(milliseconds) && milliseconds > 0;
+  return isDuration ? `${value} (${exactDuration(milliseconds)})` : value;
+}
+
 /** @param {{topic: Topic, name: string}} props */
 function SettingForm({ topic, name }) {
   const { values, field, checkbox } = useFields({ value: topic.configs?.[name] });
-  const body = () => ({ configs: { [name]: values.reset ? null : values.value } });
+  const value = values.reset ? null : settingValue(name, values.value ?? '');
+  const body = () => ({ configs: { [name]: value } });
   /** @param {Topic} changed */
-  const done = changed => `${name} is ${changed.configs?.[name] || 'empty'}.`;
+  const done = changed => `${name} is ${withDuration(name, changed.configs?.[name]) || 'empty'}.`;
   return html`
     <${Dialog} label="Change" question="Change ${name} of ${topic.topic}?" method="PATCH" path=${pathOf(topic)}
       precondition=${unchanged(topic)} body=${body} done=${done}>
       <label>Value<input ...${field('value')} disabled=${values.reset} autofocus /></label>
+      ${name.endsWith('.ms') && html`<p class="faint">Enter milliseconds, or use the units d, h, min and s, as in 7d.${value && html`<br />New value: ${withDuration(name, value)}`}</p>`}
       ${topic.own_configs?.includes(name) && html`<label class="inline"><input ...${checkbox('reset')} />Use the brokers' default</label>`}
       ${/retention|^cleanup\.policy$/.test(name) && html`<p>Kafka soon deletes the records that the new value does not keep, even if nobody has read them.</p>`}
     <//>`;
-}
-
-/**
- * @typedef {object} Readers The `readers` of `GET /api/groups`.
- * @property {{group_id: string, lag_records: number}[]} groups
- * @property {number} unchecked
- * @property {string | null} error
- */
-
-/** In milliseconds. Each request asks Kafka about every group. */
-const READERS_INTERVAL = 60000;
-const MAX_NAMED_GROUPS = 10;
-
-/**
- * Names the groups that would lose records.
- * @param {{readers?: Readers, failure?: Error}} props
- */
-function UnreadRecords({ readers, failure }) {
-  const error = readers ? readers.error : failure?.message;
-  if (error) return html`<p class="error">Groups may have unread records. They cannot be listed: ${error}</p>`;
-  if (!readers) return html`<p class="faint">Looking for groups with unread records…</p>`;
-  const behind = readers.groups.filter(it => it.lag_records > 0);
-  const named = behind.slice(0, MAX_NAMED_GROUPS);
-  return html`
-    <div>
-      ${named.map(it => html`<p><strong>The group ${it.group_id} has up to ${count(it.lag_records, 'unread record')}.</strong></p>`)}
-      ${behind.length > named.length && html`<p>And ${count(behind.length - named.length, 'more group')}.</p>`}
-      ${readers.unchecked > 0 && html`<p class="error">Kafka has not told whether ${count(readers.unchecked, 'group')} would lose records.</p>`}
-      ${behind.length === 0 && readers.unchecked === 0 && html`<p>No group that you have access to has unread records.</p>`}
-    </div>`;
 }
 
 /**
@@ -101,7 +96,7 @@ function UnreadRecords({ readers, failure }) {
  */
 function DeletionForm({ topic, label, question, path, done }) {
   const { values, field, checkbox } = useFields({});
-  const { data, error } = useData(withQuery('api/groups', { readers_of: topic.topic, limit: 1 }), READERS_INTERVAL);
+  const { data, error } = useReaders(topic.topic);
   return html`
     <${Dialog} danger label=${label} question=${question} method="DELETE" path=${withQuery(path, { force: values.force })}
       precondition=${unchanged(topic)} done=${done} isIncomplete=${values.name !== topic.topic || !(data || error)}>
@@ -138,7 +133,7 @@ export function TopicSettings({ topic }) {
   /** @type {[string, (name: string) => unknown, string][]} */
   const columns = [
     ['Setting', name => name, 'name'],
-    ['Value', name => configs?.[name], 'cut'],
+    ['Value', name => withDuration(name, configs?.[name]), 'prose'],
     ['Set by', name => (own.includes(name) ? 'Topic' : 'Brokers'), 'wide'],
     ['', name => html`<${DialogButton} label="Change"><${SettingForm} topic=${topic} name=${name} /><//>`, 'n'],
   ];

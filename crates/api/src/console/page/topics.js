@@ -1,9 +1,11 @@
 // The list of topics, and the page of one.
 
-import { link, useData, withQuery } from './data.js';
-import { Card, count, duration, Facts, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
+import { link, useData } from './data.js';
+import { exactDuration } from './durations.js';
+import { Card, count, Facts, Notice, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
 import { html } from './preact.js';
 import { topicPath } from './reading.js';
+import { TopicGroups, TopicQueues } from './topic-readers.js';
 import { RecordActions, TopicRecords, useTopicRecords } from './topic-records.js';
 import { CreateTopic, TopicSettings } from './topic-settings.js';
 
@@ -31,25 +33,21 @@ export function heldBack({ partition, end_offset, open_transaction: open } = {})
 
 function retention({ 'cleanup.policy': policy, 'retention.ms': ms, 'retention.bytes': bytes }) {
   const deletes = policy.includes('delete');
-  const limits = [deletes && ms >= 0 && duration(Number(ms)), deletes && bytes >= 0 && `${count(Number(bytes), 'byte')} a partition`];
+  const limits = [
+    deletes && ms >= 0 && Number.isSafeInteger(Number(ms)) && exactDuration(Number(ms)),
+    deletes && bytes >= 0 && `${count(Number(bytes), 'byte')} a partition`,
+  ];
   return [...limits, policy.includes('compact') && 'compacted'].filter(Boolean).join(', ') || 'Unlimited';
 }
 
 /** The retention and the readers of a topic. */
-function Summary({ name, topic }) {
-  const groups = useData(withQuery('api/groups', { search: name, limit: 1000 }), 10000).data?.groups;
-  const queues = useData('api/queues', 10000).data?.queues;
-  const links = (all, view, field) => {
-    const readers = all?.filter(it => it.topics.includes(name)).map((it, index) => [index > 0 && ', ', to(view, it[field])]);
-    return text(readers && (readers.length ? readers : 'None'));
-  };
-  return html`<${Facts} facts=${{
+const Summary = ({ name, topic }) => html`
+  <${Facts} facts=${{
     Partitions: number(topic?.partitions.length),
     Retention: text(topic?.configs && retention(topic.configs)),
-    Groups: links(groups, 'groups', 'group_id'),
-    Queues: links(queues, 'queues', 'queue'),
+    Groups: html`<${TopicGroups} topic=${name} />`,
+    Queues: html`<${TopicQueues} topic=${name} />`,
   }} />`;
-}
 
 const Partitions = ({ name, partitions, query }) => html`
   <div class="card preview">
@@ -65,11 +63,22 @@ const Partitions = ({ name, partitions, query }) => html`
     <${Pager} total=${partitions.length} query=${query} />
   </div>`;
 
+/** A stream is silent both when nobody writes and when Kafka is away. The description tells which, because it comes from Kafka. */
+function useDescription(name) {
+  const description = useData(topicPath(name), 5000);
+  const isSilent = description.isStale && !description.error?.isProblem;
+  return isSilent ? { ...description, error: new Error('Kafka or the node is not responding, so new records may be missing.') } : description;
+}
+
 export function Topic({ name, query }) {
-  const topic = useData(topicPath(name), 5000).data;
-  const reading = useTopicRecords(name, query);
-  const held = topic?.partitions.find(it => it.open_transaction && (!query.partition || query.partition === String(it.partition)));
-  return html`<${Page} title=${name} parent="topics" sources=${[reading.source]} actions=${html`<${RecordActions} reading=${reading} />`}>
+  const description = useDescription(name);
+  const topic = description.data;
+  const reading = useTopicRecords(name, query, topic?.partitions);
+  const selected = topic?.partitions.filter(it => !query.partition || query.partition === String(it.partition)) ?? [];
+  const held = selected.find(it => it.open_transaction);
+  const offline = selected.filter(it => it.end_offset == null);
+  return html`<${Page} title=${name} parent="topics" sources=${[reading.source, description]} actions=${html`<${RecordActions} reading=${reading} />`}>
+    ${offline.length > 0 && html`<${Notice} tone="warn" title="${count(offline.length, 'partition has', 'partitions have')} no leader.">Records may be missing below.<//>`}
     <${Summary} name=${name} topic=${topic} />
     ${topic && html`<${Partitions} name=${name} partitions=${topic.partitions} query=${query} />`}
     ${topic && html`<${TopicSettings} topic=${topic} />`}

@@ -283,10 +283,13 @@ def npm_install(folder, *packages):
 
 def wait(what, condition, seconds):
     deadline = time.monotonic() + seconds
+    # Most waits for a page end within a few frames, and a check has hundreds of them.
+    pause = 0.02
     while not condition():
         if time.monotonic() > deadline:
             raise Failure(f"timed out after {seconds} s, waiting until {what}")
-        time.sleep(0.1)
+        time.sleep(pause)
+        pause = min(2 * pause, 0.1)
 
 
 def request(method, url, body=None, headers=None, seconds=40):

@@ -141,7 +141,7 @@ def check_schemas(clients, page):
 
     page.open("topics/readings?partition=0&offset=1")
     expect_values(page, [large])
-    page.choose("select[aria-label=Format]", "binary")
+    page.choose("select[name=format]", "binary")
     page.sees("AAAAA", within="summary")
     page.open("queues/readings?message=readings/0/1", str(2**60 + 1), "Decoded with the schema avro")
 

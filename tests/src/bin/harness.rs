@@ -50,6 +50,13 @@ enum Request {
     OpenTransaction {
         topic: String,
     },
+    /// Commits offsets by partition, as a native consumer does.
+    Commit {
+        group: String,
+        topic: String,
+        offsets: Vec<(i32, i64)>,
+    },
+    FreezeKafka {},
     KillKafka {},
     StartSchemaRegistry {},
     /// Starts `sluice dev`, which needs no Kafka.
@@ -144,6 +151,18 @@ impl Harness {
             }
             Request::OpenTransaction { topic } => {
                 self.kafka().open_transaction(&topic).await?;
+                Value::Null
+            }
+            Request::Commit {
+                group,
+                topic,
+                offsets,
+            } => {
+                self.kafka().commit(&group, &topic, offsets).await?;
+                Value::Null
+            }
+            Request::FreezeKafka {} => {
+                self.kafka().freeze()?;
                 Value::Null
             }
             Request::KillKafka {} => {

@@ -33,6 +33,12 @@
  * are still read, and a longer response is discarded as it arrives. While fetches wait, records are
  * dropped that their reader has left for HOLD_TIME.
  *
+ * A frozen broker would keep its permits until their requests time out, and could take all of them.
+ * So a permit is *overdue* when nothing has arrived for OVERDUE_TIME. It *lends* the pool what it has
+ * not allocated, and a response that still comes is discarded if it cannot get that back. Its broker is
+ * *silent* until it answers a fetch that has a permit. A silent broker gets few further permits, unless
+ * half of the pool is free. A broker that responds in time can use the whole pool.
+ *
  * A *large* batch must also reserve its bytes before they are allocated. It gets them if they are
  * free in half of the pool, or if no other large batch is in memory:
  *
@@ -93,6 +99,12 @@ const int64_t SLUICE_LARGE_BATCH = LARGE_BATCH;
 /* The pool has this size even if there are too many consumers, so that all of them advance. */
 #define MIN_POOL (8 * 1024 * 1024)
 
+/* A broker responds at once to a fetch of a backlog. If all permits are with a frozen one, the others
+ * wait for this many microseconds. */
+#define OVERDUE_TIME (500 * 1000)
+/* The permits of a silent broker. With only one, a single broken connection would stop all others. */
+#define SILENT_BYTES (2 * PERMIT_BYTES)
+
 /* How long a partition may keep records while others wait, in microseconds. A large batch loses its
  * place if it has not asked for this long. */
 #define HOLD_TIME (2 * 1000 * 1000)
@@ -126,6 +138,16 @@ static int64_t memory_limit = INT64_MAX, consumer_count, memory_used, large_used
 static pthread_mutex_t permit_lock = PTHREAD_MUTEX_INITIALIZER;
 static TAILQ_HEAD(, rd_kafka_broker_s) waiting = TAILQ_HEAD_INITIALIZER(waiting);
 static int waiting_count;
+
+/* What all consumers know about one broker of Kafka. Guarded by the lock of permits, and never freed. */
+struct sluice_broker {
+        SLIST_ENTRY(sluice_broker) link;
+        int32_t id;
+        /* The sum of its permits, including what they have lent. */
+        int64_t permit_bytes;
+        rd_bool_t is_silent;
+};
+static SLIST_HEAD(, sluice_broker) brokers = SLIST_HEAD_INITIALIZER(brokers);
 
 /* The large batch that has waited longest. Reservations need the lock, and no other one follows it. */
 static pthread_mutex_t large_lock = PTHREAD_MUTEX_INITIALIZER;
@@ -494,6 +516,15 @@ static int64_t free_memory(void) {
         return ordinary_limit() - PEEK(memory_used);
 }
 
+static rd_bool_t is_half_free(void) {
+        return free_memory() >= ordinary_limit() / 2;
+}
+
+/* Returns whether fetches wait for memory, and not only for a silent broker. */
+static rd_bool_t is_contended(void) {
+        return PEEK(waiting_count) > 0 && free_memory() < PERMIT_BYTES;
+}
+
 int64_t sluice_allowed_memory(void) {
         const int64_t part = free_memory() / FREE_MEMORY_DIVISOR;
 
@@ -518,7 +549,7 @@ static void adapt_scale(rd_kafka_broker_t *rkb, rd_bool_t has_backlog, rd_ts_t n
                     consumer->has_run_dry && has_backlog && PEEK(consumer->taken_load) >= limit / 4;
                 consumer->has_run_dry = rd_false;
         }
-        if (free_memory() < ordinary_limit() / 2)
+        if (!is_half_free())
                 set_scale(consumer, 0, now);
         else if (has_waited)
                 set_scale(consumer, RD_MIN(consumer->doublings + 1, MAX_DOUBLINGS), now);
@@ -535,9 +566,34 @@ int64_t sluice_max_records(void) {
         return RD_MAX(sluice_allowed_memory(), max_ordinary_batch()) / (int64_t)sizeof(rd_kafka_op_t);
 }
 
-/* This function and the next two need the lock of permits. */
+/* The functions from here to `grant_permits` need the lock of permits. */
+static struct sluice_broker *broker_of(rd_kafka_broker_t *rkb) {
+        struct sluice_broker *broker = rkb->rkb_permit.broker;
+
+        if (broker)
+                return broker;
+        SLIST_FOREACH(broker, &brokers, link)
+                if (broker->id == rkb->rkb_nodeid)
+                        break;
+        if (!broker) {
+                broker     = rd_calloc(1, sizeof(*broker));
+                broker->id = rkb->rkb_nodeid;
+                SLIST_INSERT_HEAD(&brokers, broker, link);
+        }
+        rkb->rkb_permit.broker = broker;
+        return broker;
+}
+
+static void set_lent(struct sluice_permit *permit, int64_t bytes) {
+        add(&memory_used, permit->lent_bytes - bytes);
+        permit->lent_bytes = bytes;
+}
+
 static void set_permit(rd_kafka_broker_t *rkb, int64_t bytes) {
-        add(&memory_used, bytes - rkb->rkb_permit.bytes);
+        const int64_t change = bytes - rkb->rkb_permit.bytes;
+
+        broker_of(rkb)->permit_bytes += change;
+        add(&memory_used, change);
         POKE(rkb->rkb_permit.bytes, bytes);
 }
 
@@ -556,12 +612,23 @@ static void set_waiting(rd_kafka_broker_t *rkb, rd_bool_t is_waiting) {
         POKE(waiting_count, waiting_count + change);
 }
 
-static void grant_permits(void) {
-        rd_kafka_broker_t *rkb;
+/* What a slow broker has lent does not get it more fetches than the pool could take. */
+static rd_bool_t may_get_permit(const struct sluice_broker *broker) {
+        const int64_t limit = broker->is_silent && !is_half_free() ? SILENT_BYTES : ordinary_limit();
 
-        while ((rkb = TAILQ_FIRST(&waiting)) && free_memory() >= PERMIT_BYTES) {
-                set_permit(rkb, PERMIT_BYTES);
+        return broker->permit_bytes + PERMIT_BYTES <= limit;
+}
+
+static void grant_permits(void) {
+        rd_kafka_broker_t *rkb, *next;
+
+        TAILQ_FOREACH_SAFE(rkb, &waiting, rkb_permit.link, next) {
+                if (free_memory() < PERMIT_BYTES)
+                        break;
+                if (!may_get_permit(broker_of(rkb)))
+                        continue;
                 set_waiting(rkb, rd_false);
+                set_permit(rkb, PERMIT_BYTES);
                 if (!thrd_is_current(rkb->rkb_thread))
                         rd_kafka_broker_wakeup(rkb, "memory is free");
         }
@@ -573,9 +640,6 @@ static rd_bool_t request_permit(rd_kafka_broker_t *rkb) {
 
         rkb->rkb_permit.is_requested = rd_true;
         pthread_mutex_lock(&permit_lock);
-        /* Other threads would take even a short wait as a lack of memory. */
-        if (!rkb->rkb_permit.bytes && waiting_count == 0 && free_memory() >= PERMIT_BYTES)
-                set_permit(rkb, PERMIT_BYTES);
         set_waiting(rkb, !rkb->rkb_permit.bytes);
         grant_permits();
         has_permit = rkb->rkb_permit.bytes > 0;
@@ -585,11 +649,49 @@ static rd_bool_t request_permit(rd_kafka_broker_t *rkb) {
 
 /* Also ends the wait for one. */
 static void release_permit(rd_kafka_broker_t *rkb) {
+        rkb->rkb_permit.due_at       = 0;
+        rkb->rkb_permit.is_receiving = rd_false;
         pthread_mutex_lock(&permit_lock);
         set_waiting(rkb, rd_false);
+        set_lent(&rkb->rkb_permit, 0);
         set_permit(rkb, 0);
         grant_permits();
         pthread_mutex_unlock(&permit_lock);
+}
+
+/* Lends the memory of a fetch's permit if it is overdue. Returns when to check it again. */
+static rd_ts_t lend_if_overdue(rd_kafka_broker_t *rkb, rd_ts_t now) {
+        struct sluice_permit *permit = &rkb->rkb_permit;
+        const size_t received        = rkb->rkb_recv_buf ? rd_buf_len(&rkb->rkb_recv_buf->rkbuf_buf) : 0;
+
+        if (permit->lent_bytes)
+                return RD_TS_MAX;
+        if (!permit->due_at || received != permit->received_bytes) {
+                permit->due_at         = now + OVERDUE_TIME;
+                permit->received_bytes = received;
+        }
+        if (now < permit->due_at)
+                return permit->due_at;
+        pthread_mutex_lock(&permit_lock);
+        broker_of(rkb)->is_silent = rd_true;
+        set_lent(permit, permit->is_receiving ? READ_BYTES : permit->bytes);
+        grant_permits();
+        pthread_mutex_unlock(&permit_lock);
+        return RD_TS_MAX;
+}
+
+/* Gives a permit the size for a response that has arrived, and takes back what it has lent. Only one
+ * response at a time can exceed the pool with that, or by being large. The others lose their permits.
+ * The lock of permits must be held. */
+static void renew_permit(rd_kafka_broker_t *rkb, int64_t bytes, rd_bool_t is_large) {
+        struct sluice_permit *permit = &rkb->rkb_permit;
+        const rd_bool_t is_lost      = (is_large || permit->lent_bytes) && free_memory() < 0;
+
+        permit->due_at            = 0;
+        broker_of(rkb)->is_silent = rd_false;
+        set_permit(rkb, is_lost ? 0 : bytes);
+        set_lent(permit, 0);
+        grant_permits();
 }
 
 /* Adds memory of records that are not large. `bytes` is negative when it is freed. */
@@ -609,7 +711,7 @@ void sluice_count_large(int64_t bytes) {
 
 /* Returns whether fetches wait for a permit, or soon will. */
 int sluice_is_memory_short(void) {
-        return PEEK(waiting_count) > 0 || free_memory() < ordinary_limit() / 8;
+        return is_contended() || free_memory() < ordinary_limit() / 8;
 }
 
 /* Returns whether a large batch waits for memory. */
@@ -623,7 +725,7 @@ int sluice_awaits_memory(rd_kafka_queue_t *queue) {
         rd_bool_t is_waiting             = rd_false;
         rd_kafka_toppar_t *rktp;
 
-        if (PEEK(consumer->waiting_count) > 0)
+        if (PEEK(consumer->waiting_count) > 0 && is_contended())
                 return rd_true;
         if (!sluice_is_memory_wanted())
                 return rd_false;
@@ -758,7 +860,7 @@ static rd_bool_t must_drop(rd_kafka_toppar_t *rktp, rd_ts_t now) {
                 partition->is_seen    = rd_true;
                 partition->held_since = now;
         }
-        if (PEEK(waiting_count) > 0 &&
+        if (is_contended() &&
             now - partition->held_since >= (partition->is_seen ? HOLD_TIME : UNSEEN_HOLD_TIME))
                 return rd_true;
         return now < PEEK(first_waiting_until) && partition->large_read_at &&
@@ -946,13 +1048,19 @@ rd_ts_t sluice_next_plan(rd_kafka_broker_t *rkb, rd_ts_t now) {
         return now + backoff_ms * (rd_ts_t)1000;
 }
 
-void sluice_end_round(rd_kafka_broker_t *rkb) {
+rd_ts_t sluice_end_round(rd_kafka_broker_t *rkb, rd_ts_t wake_at) {
         struct sluice_permit *permit = &rkb->rkb_permit;
 
         /* If this misses a permit that is just granted, the wake-up causes another round. */
         if (!rkb->rkb_fetching && !permit->is_requested && (PEEK(permit->is_waiting) || PEEK(permit->bytes)))
                 release_permit(rkb);
         permit->is_requested = rd_false;
+        if (rkb->rkb_fetching && PEEK(permit->bytes)) {
+                const rd_ts_t due_at = lend_if_overdue(rkb, rd_clock());
+
+                return RD_MIN(wake_at, due_at);
+        }
+        return wake_at;
 }
 
 void sluice_end_connection(rd_kafka_broker_t *rkb) {
@@ -976,13 +1084,11 @@ size_t sluice_admit_response(rd_kafka_broker_t *rkb, const rd_kafka_buf_t *respo
         if (rd_clock() - request->rkbuf_ts_enq < NEAR_TIME)
                 rkb->rkb_is_near = rd_true;
         pthread_mutex_lock(&permit_lock);
-        /* Only one response at a time can exceed the pool. */
-        if (size > LARGE_BATCH + MIN_MEMORY && free_memory() < 0) {
-                set_permit(rkb, 0);
-                grant_permits();
-        } else if (permit->bytes || (waiting_count == 0 && free_memory() >= wanted)) {
+        if (permit->bytes)
+                renew_permit(rkb, wanted, size > LARGE_BATCH + MIN_MEMORY);
+        else if (!is_contended() && free_memory() >= wanted)
                 set_permit(rkb, wanted);
-        }
+        permit->is_receiving = permit->bytes > 0;
         permit->is_discarded = !permit->bytes && size > SMALL_BYTES;
         pthread_mutex_unlock(&permit_lock);
         if (!permit->is_discarded)
@@ -1008,14 +1114,22 @@ ssize_t sluice_skip_response(rd_kafka_broker_t *rkb, char *errstr, size_t errstr
 rd_bool_t sluice_begin_response(rd_kafka_buf_t *response) {
         rd_kafka_broker_t *rkb           = response->rkbuf_rkb;
         struct sluice_consumer *consumer = &rkb->rkb_rk->rk_sluice;
+        struct sluice_permit *permit     = &rkb->rkb_permit;
         struct totals totals;
 
         if (!consumer->is_enabled)
                 return rd_true;
-        if (rkb->rkb_permit.is_discarded)
+        permit->is_receiving = rd_false;
+        if (permit->lent_bytes) {
+                pthread_mutex_lock(&permit_lock);
+                renew_permit(rkb, permit->bytes, rd_false);
+                permit->is_discarded = !permit->bytes;
+                pthread_mutex_unlock(&permit_lock);
+        }
+        if (permit->is_discarded)
                 return rd_false;
         is_in_response                   = rd_true;
-        lacks_permit                     = !rkb->rkb_permit.bytes;
+        lacks_permit                     = !permit->bytes;
         use_of(response)->response_bytes = response->rkbuf_totlen;
         rd_atomic64_add(&consumer->response_bytes, response->rkbuf_totlen);
 

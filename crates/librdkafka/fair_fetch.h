@@ -12,6 +12,7 @@ struct rd_kafka_buf_s;
 struct rd_kafka_q_s;
 struct rd_kafka_toppar_s;
 struct rd_slice_s;
+struct sluice_broker;
 
 /* librdkafka has this function, but does not declare it. */
 void rd_kafka_q_cb_event_enable(struct rd_kafka_q_s *rkq,
@@ -94,7 +95,17 @@ struct sluice_permit {
         TAILQ_ENTRY(rd_kafka_broker_s) link;
         rd_bool_t is_waiting;
         int64_t bytes;
+        /* NULL until it is needed. */
+        struct sluice_broker *broker;
 
+        /* The rest is only for the broker's thread. The part of `bytes` that the pool does not count,
+         * because the permit is overdue. */
+        int64_t lent_bytes;
+        /* When it will be overdue, unless more than `received_bytes` arrive; 0 before the fetch. */
+        rd_ts_t due_at;
+        size_t received_bytes;
+        /* Whether the buffer for the response is allocated. */
+        rd_bool_t is_receiving;
         /* Whether the broker's thread has asked in this round. */
         rd_bool_t is_requested;
         /* Whether the latest response was discarded, and how much of it is still to arrive. */
@@ -128,8 +139,9 @@ int sluice_plan_fetch(struct rd_kafka_broker_s *rkb, rd_ts_t now);
 int32_t sluice_max_response_bytes(struct rd_kafka_broker_s *rkb);
 /* Returns when to plan again, after nothing could be fetched. */
 rd_ts_t sluice_next_plan(struct rd_kafka_broker_s *rkb, rd_ts_t now);
-/* These two release a permit that the broker no longer needs. */
-void sluice_end_round(struct rd_kafka_broker_s *rkb);
+/* These two release a permit that the broker no longer needs. The first returns when the next round
+ * must begin, which is at most `wake_at`. */
+rd_ts_t sluice_end_round(struct rd_kafka_broker_s *rkb, rd_ts_t wake_at);
 void sluice_end_connection(struct rd_kafka_broker_s *rkb);
 
 /* Returns how many bytes to keep of a response whose header has arrived. */

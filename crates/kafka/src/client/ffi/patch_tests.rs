@@ -54,17 +54,82 @@ fn write(producer: &BaseProducer, partition: i32, count: usize) {
     producer.flush(TIMEOUT).unwrap();
 }
 
-#[test]
-fn a_late_fetch_response_does_not_skip_dropped_records() {
-    fn next(queue: &RecordQueue<impl ConsumerContext>) -> NativeRecord<'_> {
-        let started = Instant::now();
-        loop {
-            match queue.poll(Duration::from_millis(100)) {
-                Some(QueueEvent::Record(record)) => return record,
-                _ => assert!(started.elapsed() < TIMEOUT, "no record"),
-            }
+fn next(queue: &RecordQueue<impl ConsumerContext>) -> NativeRecord<'_> {
+    let started = Instant::now();
+    loop {
+        match queue.poll(Duration::from_millis(100)) {
+            Some(QueueEvent::Record(record)) => return record,
+            _ => assert!(started.elapsed() < TIMEOUT, "no record"),
         }
     }
+}
+
+#[test]
+fn two_frozen_brokers_do_not_stop_the_readers_of_a_third() {
+    const BATCHES: i64 = 10;
+    const BATCH_RECORDS: i64 = 50;
+    const END: i64 = BATCHES * BATCH_RECORDS;
+    if !is_in_own_process("two_frozen_brokers_do_not_stop_the_readers_of_a_third") {
+        return;
+    }
+    let cluster = MockCluster::new(3).unwrap();
+    cluster.create_topic(TOPIC, 3, 1).unwrap();
+    for partition in 0..3 {
+        (cluster.partition_leader(TOPIC, partition, Some(partition + 1))).unwrap();
+    }
+    let producer: BaseProducer = config_for(&cluster)
+        .set("linger.ms", "60000")
+        .set("batch.num.messages", BATCH_RECORDS.to_string())
+        .create()
+        .unwrap();
+    (0..3).for_each(|partition| write(&producer, partition, END as usize));
+    // The smallest pool has two permits.
+    limit_consumer_memory(1);
+    let open = |partition| {
+        let consumer: BaseConsumer = config_for(&cluster)
+            .set("group.id", "unused")
+            .set("enable.auto.commit", "false")
+            // It fetches one batch, when its reader has taken the previous one.
+            .set("queued.min.messages", "1")
+            .set("max.partition.fetch.bytes", "1")
+            .set("fetch.queue.backoff.ms", "5")
+            .set("socket.timeout.ms", "300000")
+            .create()
+            .unwrap();
+        let consumer = Arc::new(consumer);
+        let queue = RecordQueue::new(Arc::clone(&consumer)).unwrap();
+        let mut list = TopicPartitionList::new();
+        (list.add_partition_offset(TOPIC, partition, Offset::Offset(0))).unwrap();
+        consumer.assign(&list).unwrap();
+        assert_eq!(next(&queue).offset(), 0);
+        queue
+    };
+    let healthy = open(2);
+    let frozen = [0, 0, 0, 1, 1, 1].map(open);
+    let delay_two_brokers = |delay| {
+        for broker in [1, 2] {
+            cluster.broker_round_trip_time(broker, delay).unwrap();
+        }
+    };
+
+    delay_two_brokers(5 * TIMEOUT);
+    let positions = frozen.each_ref().map(|queue| {
+        let mut position = 1;
+        while let Some(event) = queue.poll(Duration::ZERO) {
+            position += i64::from(matches!(event, QueueEvent::Record(_)));
+        }
+        position
+    });
+    (1..END).for_each(|offset| assert_eq!(next(&healthy).offset(), offset));
+
+    delay_two_brokers(Duration::ZERO);
+    for (queue, position) in frozen.iter().zip(positions) {
+        (position..END).for_each(|offset| assert_eq!(next(queue).offset(), offset));
+    }
+}
+
+#[test]
+fn a_late_fetch_response_does_not_skip_dropped_records() {
     if !is_in_own_process("a_late_fetch_response_does_not_skip_dropped_records") {
         return;
     }

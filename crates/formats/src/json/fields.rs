@@ -12,6 +12,7 @@ use sluice_types::{
 
 use super::known_schemas::Audience;
 use super::pointer::json_at_all;
+use super::text_search::is_ruled_out;
 use super::{KnownSchemas, PayloadWriter};
 use crate::schema::{Framed, Part};
 use crate::{MessageFormat, SchemaId, needs_schema};
@@ -256,6 +257,13 @@ impl<'a> RecordFields<'a> {
                 Err(result) => return Ok(result),
             };
             let json = Some(json).filter(|json| work::spend(json.len()).is_ok());
+            // The text of a Protobuf field may be a default value that was left out.
+            if !may_be_protobuf
+                && let Some(json) = json
+                && is_ruled_out(json, conditions.iter().map(|it| it.1))
+            {
+                return Ok(Match::No);
+            }
             let Some(json) = json.and_then(|json| serde_json::from_slice(json).ok()) else {
                 continue;
             };
@@ -352,6 +360,7 @@ mod tests {
             (&[("/user/id", "18446744073709551617")], true),
             (&[("/user/id", "18446744073709551616")], false),
             (&[("/user/name", "Zoë"), ("/tags/1", "true")], true),
+            (&[("/user/name", "Zoe")], false),
             (&[("/tags/01", "true")], false),
             (&[("/tags", r#"["a", true]"#)], false),
             (&[("/a~1b", "null"), ("/twice", "2")], true),

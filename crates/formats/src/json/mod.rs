@@ -7,6 +7,7 @@
 //!     known_schemas.rs  the schemas that the records need
 //!   encoder.rs        writes records that come from no session, and fetches their schemas
 //!   fields.rs         compares records with filters
+//!     text_search.rs    rules most records out without parsing
 //!   detached.rs       the copy of a record for another thread
 //! ```
 //! Filtering and writing report to [`sluice_runtime::work`]. If that stops them, their result is
@@ -22,6 +23,7 @@ mod known_schemas;
 mod number;
 mod pointer;
 mod readable;
+mod text_search;
 
 pub use detached::DetachedRecord;
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};

@@ -17,7 +17,7 @@ use sluice_runtime::work::Allowance;
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{NodeName, PushSpec, QueueName, QueueSpec};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
 use crate::endpoint::{Endpoint, Failure, SendError, new_client, unconverted_bytes};
@@ -186,9 +186,7 @@ impl<P: Peers + Clone> Pusher<P> {
                 self.open_elsewhere = self.ask_other_nodes().await;
                 ask_at = Instant::now() + PEER_INTERVAL;
             }
-            while let Some(ended) = self.requests.try_join_next() {
-                self.end_request(ended);
-            }
+            self.end_requests(None);
             let now = Instant::now();
             let backpressure = self.backpressure(now);
             self.set_backpressure(backpressure);
@@ -223,7 +221,11 @@ impl<P: Peers + Clone> Pusher<P> {
                     receiving = None;
                     self.buffer(received);
                 }
-                Some(ended) = self.requests.join_next() => self.end_request(ended),
+                Some(first) = self.requests.join_next() => {
+                    // The other requests whose responses have arrived can then share this round.
+                    yield_now().await;
+                    self.end_requests(Some(first));
+                }
                 () = sleep_until(wake_up.0) => {}
             }
         }
@@ -500,26 +502,42 @@ impl<P: Peers + Clone> Pusher<P> {
         }
     }
 
-    fn end_request(&mut self, ended: Result<EndedRequest, JoinError>) {
-        // After a panic, the message is back in the queue.
-        let Ok(EndedRequest {
+    /// Finishes the messages of all requests that have ended, and acknowledges them together.
+    fn end_requests(&mut self, mut first: Option<Result<EndedRequest, JoinError>>) {
+        let mut acknowledged = Vec::new();
+        while let Some(ended) = first.take().or_else(|| self.requests.try_join_next()) {
+            // After a panic, the message is back in the queue.
+            match ended.ok().and_then(|ended| self.end_request(ended)) {
+                Some((received, Action::Acknowledge)) => acknowledged.push(received),
+                Some((received, action)) => self.finish(vec![received], action),
+                None => {}
+            }
+        }
+        if !acknowledged.is_empty() {
+            self.finish(acknowledged, Action::Acknowledge);
+        }
+    }
+
+    /// Returns the message with its action, unless it goes back to the queue.
+    fn end_request(&mut self, ended: EndedRequest) -> Option<(Received, Action)> {
+        let EndedRequest {
             mut job,
             attempt,
             result,
-        }) = ended
-        else {
-            return;
-        };
+        } = ended;
         job.received.set_may_arrive(false);
         self.flow.ended(attempt);
         let message = job.message();
         let action = match result {
             // The message goes back to the queue, and is received again when this much is free.
-            Err(SendError::NoMemory(bytes)) => return self.expect_size(message, bytes),
+            Err(SendError::NoMemory(bytes)) => {
+                self.expect_size(message, bytes);
+                return None;
+            }
             // It goes back too, and neither it nor the endpoint has failed.
             Err(SendError::Busy) => {
                 self.max_batch = MAX_CONVERSIONS;
-                return;
+                return None;
             }
             Ok(()) => {
                 self.shared.count_attempt("success");
@@ -545,12 +563,18 @@ impl<P: Peers + Clone> Pusher<P> {
         };
         self.max_batch = self.max_batch.saturating_add(1);
         self.expect_size(message, job.memory.amount());
+        let Job { mut received, .. } = job;
+        received.drop_records();
+        Some((received, action))
+    }
+
+    /// Stores an action in the background. The messages stay with this node until then.
+    fn finish(&self, received: Vec<Received>, action: Action) {
         let queues = self.shared.parts.queues.clone();
         let name = self.queue.clone();
         let peers = self.peers.clone();
-        let Job { mut received, .. } = job;
-        let finish = Finish(vec![received.messages()[0].receipt], action.into());
-        received.drop_records();
+        let messages = received.iter().flat_map(Received::messages);
+        let finish = Finish(messages.map(|it| it.receipt).collect(), action.into());
         self.shared.spawn(async move {
             queues
                 .finish_own(&name, finish, &peers, Deadline::after(FINISH_TIME))

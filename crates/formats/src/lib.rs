@@ -30,8 +30,8 @@ pub use input::{
 };
 pub use json::{
     AmbiguousPointer, DetachedRecord, KnownSchemas, PayloadWriter, RecordEncoder, filtered_key,
-    has_key_schema, is_plain_key, json_at, write_headers_object, write_integer, write_position,
-    write_record, write_string,
+    has_key_schema, is_json, is_plain_key, json_at, write_headers_object, write_integer,
+    write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, JsonDialect, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema, tree_bytes};

@@ -10,9 +10,8 @@ use bytes::{Bytes, BytesMut};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder, needs_schema};
+use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder, is_json, needs_schema};
 use sluice_queues::Message;
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceContext};
 use sluice_runtime::{Deadline, WaitingShare};
@@ -158,12 +157,16 @@ impl Event {
         if !are_all || sent_count < selected_count {
             event.set(HEADERS_OMITTED, true);
         }
-        let has_large_key = message
-            .key
-            .as_ref()
-            .is_some_and(|key| key.len() > MAX_KEY_BYTES);
-        if has_large_key {
+        let mut key = message.key.as_deref();
+        if key.take_if(|key| key.len() > MAX_KEY_BYTES).is_some() {
             event.set(KEY_OMITTED, true);
+        }
+        // The usual message then needs no conversion at all.
+        if push.key_format == Format::String
+            && let Some(Ok(text)) = key.map(str::from_utf8)
+        {
+            event.add_key(text, None);
+            key = None;
         }
         let value_format = push
             .value_format
@@ -174,7 +177,7 @@ impl Event {
             partition: message.partition.get(),
             offset: message.offset,
             timestamp: message.timestamp,
-            key: message.key.as_deref().filter(|_| !has_large_key),
+            key,
             value: value_format.and(message.value.as_deref()),
             headers: &others,
         };
@@ -248,6 +251,16 @@ impl Event {
         }
     }
 
+    fn add_key(&mut self, text: &str, encoding: Option<&str>) {
+        self.set("ce-kafkakey", text);
+        if self.headers["ce-kafkakey"].len() > MAX_KEY_BYTES {
+            self.headers.remove("ce-kafkakey");
+            self.set(KEY_OMITTED, true);
+        } else if let Some(encoding) = encoding {
+            self.set("ce-kafkakeyencoding", encoding);
+        }
+    }
+
     /// Adds the parts of a record from its JSON.
     fn add_converted(&mut self, json: &Bytes, record: RecordRef<'_>) -> Result<(), String> {
         let parsed: RecordJson<'_> = serde_json::from_slice(json).map_err(|it| it.to_string())?;
@@ -263,13 +276,7 @@ impl Event {
         if record.key.is_some() {
             let key = parsed.key.get();
             let text = serde_json::from_str::<String>(key);
-            self.set("ce-kafkakey", text.as_deref().unwrap_or(key));
-            if self.headers["ce-kafkakey"].len() > MAX_KEY_BYTES {
-                self.headers.remove("ce-kafkakey");
-                self.set(KEY_OMITTED, true);
-            } else if let Some(encoding) = parsed.key_encoding {
-                self.set("ce-kafkakeyencoding", encoding);
-            }
+            self.add_key(text.as_deref().unwrap_or(key), parsed.key_encoding);
         }
         if !record.headers.is_empty() {
             self.set("ce-kafkaheaders", parsed.headers.get());
@@ -300,7 +307,7 @@ impl Event {
             Some(Format::Binary) => BINARY,
             Some(_) => JSON,
             None => match str::from_utf8(&self.body) {
-                Ok(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => JSON,
+                Ok(text) if is_json(text) => JSON,
                 Ok(_) => TEXT,
                 Err(_) => BINARY,
             },

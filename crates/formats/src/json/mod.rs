@@ -35,4 +35,5 @@ pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
 pub(crate) use number::{write_double, write_float};
 pub use pointer::{AmbiguousPointer, json_at};
+pub use readable::is_json;
 pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};

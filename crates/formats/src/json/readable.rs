@@ -20,6 +20,8 @@
 //! limits. Each `skip_` function takes the rest of the text, and returns what follows its part, or
 //! `None` if that part is invalid or beyond a limit.
 
+use serde::de::IgnoredAny;
+
 /// The limit on the levels of nested arrays and objects in a value that is returned as JSON.
 pub(crate) const MAX_DEPTH: usize = 60;
 /// Most characters in a number.
@@ -33,6 +35,11 @@ const SAFE_NUMBER_LEN: usize = f64::MAX_10_EXP as usize;
 pub(crate) fn is_readable(json: &str) -> bool {
     let rest = skip_value(json.as_bytes(), 0);
     rest.is_some_and(|rest| skip_white_space(rest).is_empty())
+}
+
+/// Returns whether a text is JSON, even if it is beyond the limits. The faster check decides for most.
+pub fn is_json(text: &str) -> bool {
+    is_readable(text) || serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
 /// Returns whether JSON parsers accept this name of an object member.

@@ -71,11 +71,16 @@ def record_to_json(fields: Json, origin: Record | None) -> bytes:
         if data is None or read is None:
             continue
         # A `dict` can be the same one, and yet be changed.
-        if data is getattr(origin, part) and unchecked_json(data) == unchecked_json(from_json(read)):
+        if data is getattr(origin, part) and is_parsed_from(data, read):
             kept[part] = read
         elif (with_texts := keep_number_texts(data, read)) is not data:
             kept[part] = with_texts
     return unchecked_json(fields | kept) if kept else text
+
+
+def is_parsed_from(data: object, read: msgspec.Raw) -> bool:
+    text = unchecked_json(data)
+    return text == bytes(read) or text == unchecked_json(from_json(read))
 
 
 def to_json(value: object) -> bytes:

@@ -17,18 +17,25 @@ Path = tuple[str | int, ...]
 # Beyond this, every float is a whole number.
 MAX_EXACT = 2.0**53
 # It can also match within a string.
-NEGATIVE_ZERO = re.compile(rb"-0(?![.\deE])")
+NEGATIVE_ZERO = re.compile(rb"-0(?![^,\]}\s])")
 
 # The text of a float is the only `bytes` in the result.
 with_float_texts = msgspec.json.Decoder(float_hook=str.encode).decode
 
 
+def refuse_unusual(text: str) -> None:
+    if msgspec.json.encode(float(text)).decode() != text:
+        raise ValueError(text)
+
+
+# msgspec turns the error of a hook into `ValidationError`.
+parse_usual = msgspec.json.Decoder(float_hook=refuse_unusual).decode
+
+
 def keep_number_texts(data: object, source: msgspec.Raw) -> object:
     """Returns `data`, or a copy with the texts from `source`."""
     data = keep_negative_zeros(data, bytes(source))
-    found: list[str] = []
-    msgspec.json.Decoder(float_hook=found.append).decode(source)
-    if all(msgspec.json.encode(float(text)).decode() == text for text in found):
+    if has_only_usual_floats(source):
         return data
     # `None` where numbers with the same value have different texts.
     texts: dict[Hashable, bytes | None] = {}
@@ -45,6 +52,15 @@ def keep_number_texts(data: object, source: msgspec.Raw) -> object:
 
     map_leaves(with_float_texts(source), bytes, remember)
     return map_leaves(data, float, restore)
+
+
+def has_only_usual_floats(source: msgspec.Raw) -> bool:
+    """Whether each would be written with the text that it has."""
+    try:
+        parse_usual(source)
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def keep_negative_zeros(data: object, source: bytes) -> object:

@@ -8,8 +8,16 @@ const LONG_INTEGER = /(?:^|[-:,[\s])(\d{16,})(?=$|[,\]}\s])/g;
 const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
 export const INTEGER = /^-?\d+$/;
 const MAX_PLAIN_DEPTH = 100;
-const SEPARATORS = " \t\r\n,:";
-const ENDS_OF_LITERAL = " \t\r\n,]}";
+const OPENING = /\s*[[{]\s*/y;
+const SEPARATORS = /[\s,:]*/y;
+const LITERAL = /[^\s,\]}]+/y;
+// Comparing codes is several times faster than comparing characters.
+const QUOTE = 0x22;
+const BACKSLASH = 0x5c;
+const OPENING_BRACKET = 0x5b;
+const CLOSING_BRACKET = 0x5d;
+const OPENING_BRACE = 0x7b;
+const CLOSING_BRACE = 0x7d;
 
 export type Replacer = (this: Json, name: string, value: unknown) => unknown;
 
@@ -73,19 +81,11 @@ function isPlain(value: Json, depth = 0): boolean {
 /** Returns the texts of the items of a valid array, or of the names and values of an object in turn. */
 export function itemsOf(text: string): string[] {
   const items: string[] = [];
-  let depth = 0;
-  let itemStart = 0;
-  for (let start = 0; start < text.length;) {
-    const first = text.charAt(start);
-    const end = endOfToken(text, start);
-    if (depth === 1) itemStart = start;
-    if (first === "{" || first === "[") {
-      depth++;
-    } else {
-      if (first === "}" || first === "]") depth--;
-      if (depth === 1 && !SEPARATORS.includes(first)) items.push(text.slice(itemStart, end));
-    }
-    start = end;
+  let start = endOf(OPENING, text, 0);
+  while (!"]}".includes(text.charAt(start))) {
+    const end = endOfItem(text, start);
+    items.push(text.slice(start, end));
+    start = endOf(SEPARATORS, text, end);
   }
   return items;
 }
@@ -96,15 +96,32 @@ export function memberOf(text: string, name: string): string {
   return items.find((_, index) => index % 2 === 1 && items[index - 1] === `"${name}"`) ?? "null";
 }
 
-/** A token is a string, a number, a word, or any other single character. */
-function endOfToken(text: string, start: number): number {
-  const first = text.charAt(start);
-  let end = start + 1;
-  if (first === '"') {
-    while (end < text.length && text[end] !== '"') end += text[end] === "\\" ? 2 : 1;
-    return end + 1;
-  }
-  if (SEPARATORS.includes(first) || "[]{}".includes(first)) return end;
-  while (end < text.length && !ENDS_OF_LITERAL.includes(text.charAt(end))) end++;
+function endOfItem(text: string, start: number): number {
+  if (!'"[{'.includes(text.charAt(start))) return endOf(LITERAL, text, start);
+  let depth = 0;
+  let end = start;
+  do {
+    const code = text.charCodeAt(end++);
+    if (code === QUOTE) end = endOfString(text, end);
+    else if (code === OPENING_BRACE || code === OPENING_BRACKET) depth++;
+    else if (code === CLOSING_BRACE || code === CLOSING_BRACKET) depth--;
+  } while (depth > 0 && end < text.length);
   return end;
+}
+
+/** `start` is behind the opening quote. */
+function endOfString(text: string, start: number): number {
+  let end = start;
+  while (end < text.length) {
+    const code = text.charCodeAt(end);
+    end += code === BACKSLASH ? 2 : 1;
+    if (code === QUOTE) break;
+  }
+  return end;
+}
+
+/** `pattern` must be sticky, and match at `start`. */
+function endOf(pattern: RegExp, text: string, start: number): number {
+  pattern.lastIndex = start;
+  return pattern.test(text) ? pattern.lastIndex : text.length;
 }

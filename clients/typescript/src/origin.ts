@@ -45,10 +45,10 @@ class Source {
     private readonly name?: string,
   ) {}
 
-  /** This is much faster than `textOf`. */
-  get mayHaveUnusualNumber(): boolean {
+  mayHaveUnusualNumber(index: number): boolean {
+    // Searching the whole text is much faster than `textOf`.
     this.isUnusual ??= mayHaveUnusualNumber(this.text);
-    return this.isUnusual;
+    return this.isUnusual && mayHaveUnusualNumber(this.textOf(index));
   }
 
   textOf(index: number): string {
@@ -88,7 +88,7 @@ export class Origin {
       const isUnchanged = data === received[part];
       const mayHaveNumber = typeof data === "number" || typeof data === "object";
       if (data === null || formatOf[part] === "string" || fields[`${part}_encoding`]) continue;
-      if (!isUnchanged && !(mayHaveNumber && source.mayHaveUnusualNumber)) continue;
+      if (!isUnchanged && !(mayHaveNumber && source.mayHaveUnusualNumber(received[INDEX]))) continue;
       const text = memberOf(source.textOf(received[INDEX]), part);
       const json = stringify(data, replacer);
       // An object can be the same one, and yet be changed.

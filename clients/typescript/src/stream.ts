@@ -81,11 +81,11 @@ function unlessAborted(error: unknown, signal?: AbortSignal): void {
 }
 
 /** Parses a Server-Sent Event. Sluice writes each field on one line. */
-function fieldsOf(block: string): { [name: string]: string | undefined } {
-  const fields: { [name: string]: string } = {};
-  for (const line of block.split("\n")) {
-    const colon = line.indexOf(":");
-    if (colon > 0) fields[line.slice(0, colon)] = line.slice(colon + 1).trimStart();
-  }
-  return fields;
+function fieldsOf(block: string) {
+  const lines = block.split("\n");
+  const field = (start: string) => {
+    const line = lines.find((each) => each.startsWith(start));
+    return line?.slice(start.length).trimStart();
+  };
+  return { event: field("event:"), id: field("id:"), data: field("data:"), retry: field("retry:") };
 }

@@ -4,6 +4,7 @@ Receiving and each kind of request with receipts have at most one request open, 
 """
 
 import asyncio
+import contextlib
 import math
 import os
 import socket
@@ -15,7 +16,7 @@ from urllib.parse import quote
 
 from ._decoding import Received, WithRecords, decode
 from ._handlers import HandlerTypeError, reason_of, verdict_of, warn_of_blocked_loop
-from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms
+from ._http import EXIT_TIMEOUT, Http, at_exit, is_temporary, pause, poll_wait_ms
 from ._log import log
 from ._receipts import Action, ReceiptSender
 from ._stop import Stop
@@ -37,6 +38,8 @@ from ._types import (
 RECEIVE_GRACE = 1.0
 # Seconds for which the worker waits for an aborted handler, before it goes on without it.
 ABORT_GRACE = 1.0
+# Seconds for each job of a full response, during which those that end share the next receive.
+QUICK_JOB = 0.000_1
 # Seconds between two checks of the time limits.
 CHECK_INTERVAL = 0.1
 # Each handler that the worker has given up on keeps a thread or a task, until it returns.
@@ -99,6 +102,9 @@ class Worker:
         self._held: dict[str, Job] = {}
         self._running: set[Job] = set()
         self._abandoned: set[Job] = set()
+        # The jobs that the next receive acknowledges, which saves a request and a write to the delivery log.
+        self._done: list[Job] = []
+        self._awaits_quick_jobs = False
         self._has_changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
@@ -119,6 +125,7 @@ class Worker:
         self._stop.set()
         for task in self._tasks:
             task.cancel()
+        self._acknowledge_separately()
         for job in self._running:
             if not job.grace:
                 self._interrupt(job, RELEASE_AT_STOP)
@@ -158,12 +165,51 @@ class Worker:
                     await self._until(self._room)
                 if self._stop.is_set:
                     return
-                for received in await self._receive(self._room()):
+                count = self._room()
+                messages = await (self._acknowledge_and_receive(count) if self._done else self._receive(count))
+                for received in messages:
                     self._begin(received, start)
+                if len(messages) == count > 1:
+                    await self._await_quick_jobs(count)
                 if self._ends_when_empty and not self._held and not self._running and await self._is_queue_empty():
                     return
         except Exception as error:  # noqa: BLE001 (`work` raises it)
             self._fail(error)
+
+    async def _await_quick_jobs(self, count: int) -> None:
+        """A request costs as much as dozens of quick jobs, so the first one that ends should not cause two."""
+        self._awaits_quick_jobs = True
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._until(lambda: not self._running), count * QUICK_JOB)
+        self._awaits_quick_jobs = False
+        if self._stop.is_set or not self._room():
+            self._acknowledge_separately()
+
+    def _acknowledge_separately(self) -> None:
+        self._awaits_quick_jobs = False
+        while self._done:
+            self._end(self._done.pop(), ACK)
+
+    async def _acknowledge_and_receive(self, count: int) -> list[Received]:
+        """Makes one attempt, which does not wait for messages. What it does not confirm goes into an `ack` request."""
+        receipts = [job.receipt for job in self._done]
+        body = {**self._request, "ack": receipts, "max_records": count, "timeout_ms": 0}
+        timeout = self._http.poll_timeout(self._request["visibility_ms"])
+        try:
+            response = await self._http.once("POST", f"{self._path}/receive", body, timeout=timeout, shape=WithRecords)
+        except SluiceError as error:
+            # Even an overloaded node accepts an `ack` request, and the next receive deals with a lasting error.
+            self._acknowledge_separately()
+            if is_temporary(error):
+                async with self._stop.interrupts():
+                    await pause(error, 0)
+            return []
+        for receipt, result in zip(receipts, response["ack_results"], strict=True):
+            if result != "not_confirmed":
+                self._on_ended(receipt, result)
+        self._done = [job for job in self._done if job.receipt in self._held]
+        self._acknowledge_separately()
+        return list(response["messages"])
 
     async def _is_queue_empty(self) -> bool:
         """An empty poll does not prove that: it also follows a change of owner, for example."""
@@ -253,7 +299,9 @@ class Worker:
             job.grace.cancel()
         self._running.discard(job)
         self._has_changed.set()
-        if action:
+        if action is ACK and self._awaits_quick_jobs:
+            self._done.append(job)
+        elif action:
             self._endings[action.name].add(job.receipt, action)
 
     def _on_ended(self, receipt: str, result: str) -> None:

@@ -18,7 +18,9 @@ from support import DEADLINE, Network, forever, until, wait_until
 
 
 def receipts(network, kind):
-    return [receipt for body in network.bodies(kind) for receipt in body["receipts"]]
+    """Includes those that a receive carries."""
+    carried = [receipt for body in network.bodies("receive") for receipt in body.get(kind, [])]
+    return carried + [receipt for body in network.bodies(kind) for receipt in body["receipts"]]
 
 
 async def work_until(client, queue, handler, condition, **options):
@@ -56,6 +58,26 @@ async def test_jobs_share_requests_and_a_few_connections(node, queue):
     assert len(network.local_addresses) < 10
     assert network.bodies("receive")[0]["worker"] == f"{socket.gethostname()}:{os.getpid()}"
     wait_until(lambda: node.http.get(f"/api/queues/{queue}").json()["depth"] == 0)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_the_next_receive_acknowledges_quick_jobs(node, queue, monkeypatch, is_refused):
+    monkeypatch.setattr("sluice_client._worker.QUICK_JOB", DEADLINE)
+    node.write(queue, range(12))
+    values = []
+
+    async def refuse(request):
+        if is_refused and "ack" in json.loads(request.content):
+            return httpx2.Response(503)
+
+    network = Network(receive=refuse)
+    async with AsyncClient(node.url, transport=network) as client:
+        await client.work(queue, lambda message: values.append(message.value), concurrency=4, until="empty")
+    assert sorted(values) == list(range(12))
+    carried = {receipt for body in network.bodies("receive") for receipt in body.get("ack", [])}
+    separate = {receipt for body in network.bodies("ack") for receipt in body["receipts"]}
+    assert carried
+    assert carried & separate == (carried if is_refused else set())
 
 
 async def test_an_acknowledgement_waits_for_no_poll_and_no_release(node, queue):

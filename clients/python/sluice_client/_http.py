@@ -10,9 +10,11 @@ import copy
 import inspect
 import math
 import random
+import re
 import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Self
 
 import httpx2
@@ -32,6 +34,7 @@ MIN_NODE_TIME = 0.1
 EXIT_TIMEOUT = 10.0
 # It needs no credential.
 LIVENESS_PATH = "/livez"
+LOOPBACK = re.compile(r"https?://(localhost|127\.[\d.]+|\[::1\])([:/]|$)")
 # Errors of connections and of single records have no status. A poll is `superseded` if an earlier attempt
 # arrives after it.
 TEMPORARY_CODES = (
@@ -196,6 +199,7 @@ class Http:
         extra_headers: Mapping[str, str] | None = None,
         is_stream: bool = False,
         is_bulk_read: bool = False,
+        is_sent: asyncio.Event | None = None,
     ) -> AsyncIterator[httpx2.Response]:
         """Makes one attempt, and yields a successful response before its body is read.
 
@@ -212,8 +216,8 @@ class Http:
             "x-request-timeout-ms": str(math.ceil(deadline * 1_000)),
             **(extra_headers or {}),
         }
-        if not is_bulk_read:
-            # For other responses, compression would cost more time than it saves.
+        if not is_bulk_read or LOOPBACK.match(self._urls[node]):
+            # For other responses, and on the same machine, compression would cost more time than it saves.
             headers["accept-encoding"] = "identity"
         if body is not None:
             headers["content-type"] = "application/json"
@@ -227,6 +231,8 @@ class Http:
             request = pool.build_request(
                 method, self._urls[node] + path, content=content, params=query, headers=all_headers, timeout=limits
             )
+            if is_sent:
+                request.extensions["trace"] = partial(set_when_sent, is_sent)
             return await pool.send(request, stream=True)
 
         authorization = await self._credentials.authorization(self.timeout)
@@ -303,6 +309,12 @@ class Http:
                 next_timeout = timeout and retry_timeout(timeout, error, attempt)
                 await pause(error, attempt)
                 attempt += 1
+
+
+async def set_when_sent(is_sent: asyncio.Event, step: str, _: object) -> None:
+    """Gets the steps of a request from httpx2."""
+    if step.endswith("send_request_body.complete"):
+        is_sent.set()
 
 
 def error_of(response: httpx2.Response) -> SluiceError:

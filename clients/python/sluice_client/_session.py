@@ -15,6 +15,7 @@ from ._decoding import Received, WithRecords, decode
 from ._handlers import warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, poll_wait_ms, repeat
 from ._log import log
+from ._read_ahead import ReadAhead
 from ._stop import Stop
 from ._types import (
     ConsumeOptions,
@@ -65,6 +66,9 @@ class Session:
         self._spec: Json = spec | {"group_id": group} | subscription_fields(topics)
         self._path = "/api/consumers/" + quote(spec["consumer_id"], safe="")
         self._cursor: str | None = None
+        self._read_ahead = ReadAhead(self._http, self._path, self._poll_timeout)
+        # The cursor of the last response that is processed, if reading ahead has left it uncommitted.
+        self._uncommitted_cursor: str | None = None
         self._renewal: asyncio.Task[None] | None = None
         self._warning: asyncio.Task[None] | None = None
         self._processed: dict[tuple[str, int], int] = {}
@@ -76,16 +80,20 @@ class Session:
         self._may_exist = False
 
     async def poll(self) -> list[Received] | None:
-        """Commits the earlier records, and returns the next ones. Returns `None` after the stop."""
+        """Returns the next records, or `None` after the stop. The earlier ones count as processed."""
         response = None
         if not self._warning:
             self._warning = asyncio.create_task(warn_of_blocked_loop(self._lifetime_ms))
         async with self._stop.interrupts():
             await self._stop_renewal()
+            if not self._stop.is_set:
+                response = await self._take_read_ahead()
             while not response and not self._stop.is_set:
                 if self._cursor is None:
                     await self._subscribe()
                 response = await self._consume()
+            if response and not self._stop.is_set and self._should_read_ahead(len(response["records"])):
+                await self._read_ahead.begin(self._poll | {"after": self._cursor})
         if not response or self._stop.is_set:
             return None
         seconds = min(self._lifetime_ms / 4_000, EXIT_TIMEOUT)
@@ -127,6 +135,7 @@ class Session:
         if self._warning:
             self._warning.cancel()
         await self._stop_renewal()
+        await self._read_ahead.discard()
         if self._may_exist:
             self._may_exist = False
             if self._current and not self._failed_at:
@@ -134,7 +143,7 @@ class Session:
                 log.warning("the loop has ended at %s, which comes again", place_of(self._current))
             query: Json = {}
             async with at_exit("commit"):
-                if self._processed != self._committed:
+                if self._uncommitted_cursor or self._processed != self._committed:
                     await self._commit_processed(EXIT_TIMEOUT / 2, self._http.call)
                 # Otherwise, an operator who skips the record would drop those before it.
                 place = self._failed_at
@@ -162,13 +171,30 @@ class Session:
         response = await self._advance(
             "consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True, shape=WithRecords
         )
-        for gap in response.get("gaps", []) if response else []:
-            log.warning("Kafka has deleted records that the group had not read: %s", gap)
+        if response:
+            log_gaps(response)
+            self._read_ahead.note_response(len(response["records"]), has_committed=True)
         # The second poll has committed the cursor of the first, which can have passed filtered records.
         is_caught_up = bool(response and response.get("caught_up"))
         if is_caught_up and self._was_caught_up:
             self._stop.set()
         self._was_caught_up = is_caught_up
+        return response
+
+    def _should_read_ahead(self, count: int) -> bool:
+        # Polls grow only for a fast handler of single records.
+        is_fast = self._fits_polls and self._poll["max_records"] > USUAL_RECORDS
+        return is_fast and self._read_ahead.is_useful_after(count)
+
+    async def _take_read_ahead(self) -> Json | None:
+        if self._uncommitted_cursor:
+            # If the stop interrupts a poll that commits, the last commit must not be older than that one.
+            self._move_to(self._cursor, uncommitted=self._cursor)
+        response = await self._read_ahead.take()
+        if response:
+            log_gaps(response)
+            self._read_ahead.note_response(len(response["records"]), has_committed=False)
+            self._move_to(response["cursor"], uncommitted=self._cursor)
         return response
 
     async def _advance(self, action: str, body: Json | bytes, **options: Any) -> Json | None:
@@ -180,39 +206,55 @@ class Session:
                 raise
             log.warning("the session has ended: subscribing again")
             response = None
-        # These offsets belong to the old cursor.
+        self._move_to(response["cursor"] if response else None)
+        return response
+
+    def _move_to(self, cursor: str | None, *, uncommitted: str | None = None) -> None:
+        # These offsets belong to the old cursor. After a seek or a rebalance, they could skip records of the new one.
         self._processed = {}
         self._committed = {}
-        self._cursor = response["cursor"] if response else None
-        return response
+        self._cursor = cursor
+        self._uncommitted_cursor = uncommitted
 
     async def _commit_processed(self, timeout: float, send_commit: Callable[..., Awaitable[Json]]) -> None:
         """Also renews the session, even if there is nothing to commit."""
         processed = self._processed.copy()
         await self._http.call("GET", f"{self._path}/position", timeout=timeout)
+        if self._uncommitted_cursor:
+            await self._commit({"cursor": self._uncommitted_cursor}, timeout, send_commit)
+            self._uncommitted_cursor = None
         if processed == self._committed:
             return
         up_to: dict[str, dict[str, int]] = {}
         for (topic, partition), offset in processed.items() - self._committed.items():
             up_to.setdefault(topic, {})[str(partition)] = offset
+        done = await self._commit({"cursor": self._cursor, "up_to": up_to}, timeout, send_commit)
+        for (topic, partition), offset in processed.items():
+            if str(partition) in done.get(topic, ()):
+                self._committed[topic, partition] = offset
+
+    async def _commit(self, body: Json, timeout: float, send: Callable[..., Awaitable[Json]]) -> Json:
+        """Returns the offsets that are committed."""
         async with self._committing:
-            body = {"cursor": self._cursor, "up_to": up_to}
             try:
-                done = (await send_commit("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
+                offsets: Json = (await send("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
             except SluiceError as error:
                 # After a rebalance, the new owners of the partitions read these records again.
                 if error.code != "partition_not_assigned":
                     raise
-                return
-        for (topic, partition), offset in processed.items():
-            if str(partition) in done.get(topic, ()):
-                self._committed[topic, partition] = offset
+                return {}
+        return offsets
 
     async def _stop_renewal(self) -> None:
         # A commit that is interrupted could arrive after the next one, and undo it.
         async with self._committing:
             if self._renewal:
                 self._renewal.cancel()
+
+
+def log_gaps(response: Json) -> None:
+    for gap in response.get("gaps", []):
+        log.warning("Kafka has deleted records that the group had not read: %s", gap)
 
 
 def fitting_count(handled: int, began: float, seconds: float) -> int:

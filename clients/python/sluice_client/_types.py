@@ -227,7 +227,7 @@ class ConsumeOptions(ReadFormats, total=False):
     filter: Mapping[str, Any]
     client_id: str
     max_records: int
-    """By default 500. In `consume` and `records`, it grows to 2,000 while the handler is fast."""
+    """By default 500. In `consume` and `records`, a fast handler gets up to 2,000, and polls read ahead."""
     max_bytes_total: int
     until: Literal["caught_up"]
     """Returns when the group has processed all records of its topics, also those that other members hold."""

@@ -274,3 +274,21 @@ def test_polls_grow_only_for_a_fast_handler(node, topic, monkeypatch, seconds, o
 def test_a_transport_of_another_library_is_refused_with_advice():
     with pytest.raises(TypeError, match="httpx2"):
         Client(transport=object())
+
+
+@pytest.mark.parametrize(("host", "is_compressed"), [("localhost", False), ("[::1]", False), ("localhost.test", True)])
+def test_only_a_node_on_another_machine_compresses_records(node, topic, host, is_compressed):
+    node.write(topic, range(100))
+    address = httpx2.URL(node.url)
+    encodings = []
+
+    async def redirect(request):
+        request.url = request.url.copy_with(host=address.host, port=address.port)
+        request.headers["host"] = address.netloc.decode()
+
+    async def note(response):
+        encodings.append(response.headers.get("content-encoding"))
+
+    with Client(f"http://{host}", transport=Network(records=redirect), event_hooks={"response": [note]}) as client:
+        assert len(client.read_page(topic, start="earliest", max_records=100).records) == 100
+    assert encodings == ["zstd" if is_compressed else None]

@@ -22,6 +22,7 @@ const MIN_NODE_TIME_MS = 100;
 export const EXIT_TIMEOUT_MS = 10_000;
 /** It needs no credential. */
 const LIVENESS_PATH = "/livez";
+const LOOPBACK = /^(localhost|127\.[\d.]+|\[::1\])$/;
 
 export const pollWait = (timeout: number) => Math.floor((timeout * 2) / 3);
 
@@ -44,7 +45,7 @@ export interface Request {
   neededBy?: number;
   /** The longest wait for the next bytes of its body, by default `timeout`. */
   bodyTimeout?: number;
-  /** Lets the node compress the response. For other requests, that would cost more time than it saves. */
+  /** Lets a node on another machine compress the response. Otherwise, that would cost more time than it saves. */
   isBulkRead?: boolean;
   /** How often the backoff between its attempts can double. */
   maxDoublings?: number;
@@ -118,7 +119,7 @@ export class Http {
       }
     };
     const send = async (authorization?: string) => {
-      const headers = { ...this.headers(request, timeout), ...(authorization && { authorization }) };
+      const headers = { ...this.headers(url, request, timeout), ...(authorization && { authorization }) };
       const response = await inTime(this.transport(url, { method, headers, body, signal: attempt.signal }));
       this.lastResponding = node;
       const isSuccess = response.status >= 200 && response.status <= 299;
@@ -238,14 +239,15 @@ export class Http {
     this.transport = chooseTransport(this.options.fetch, this.pool);
   }
 
-  private headers(request: Request, timeout: number): Exchange["headers"] {
+  private headers(url: URL, request: Request, timeout: number): Exchange["headers"] {
     const { body, headers, isBulkRead, neededBy = Infinity } = request;
     const timeLeft = Math.min(timeout, Math.max(neededBy - performance.now(), MIN_NODE_TIME_MS));
+    const mayCompress = isBulkRead && !LOOPBACK.test(url.hostname);
     return {
       accept: "application/json",
       ...headers,
       "x-request-timeout-ms": `${Math.ceil(timeLeft - Math.min(timeLeft / 4, 2_000))}`,
-      ...(!isBulkRead && { "accept-encoding": "identity" }),
+      ...(!mayCompress && { "accept-encoding": "identity" }),
       ...(body && { "content-type": "application/json" }),
     };
   }

@@ -1,5 +1,6 @@
 import { GENERATOR_HANDLER, hasCode, isGenerator, RecordError, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait, type Request, randomHex } from "./http.js";
+import { ReadAhead } from "./read-ahead.js";
 import { decode, nameOf, type Place, placeOf } from "./records.js";
 import { hostName, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
@@ -23,6 +24,9 @@ export class Session {
   protected readonly pollBody;
   private readonly pollTimeout: number;
   protected cursor?: string;
+  private readonly readAhead: ReadAhead;
+  /** The cursor of the last response that is processed, if reading ahead has left it uncommitted. */
+  private uncommittedCursor?: string;
   /** The record whose handler has failed. */
   protected failedAt?: Place;
   private stopRenewal?: () => void;
@@ -48,9 +52,10 @@ export class Session {
     const timeout_ms = until ? CAUGHT_UP_CHECK_MS : pollWait(this.pollTimeout);
     const check_caught_up = until && true;
     this.pollBody = { commit: true, timeout_ms, max_records, max_bytes_total, check_caught_up, after: this.cursor };
+    this.readAhead = new ReadAhead(this.http, this.path, this.pollTimeout);
   }
 
-  /** Commits the earlier records, and yields the next ones, until the stop. Then it leaves the group. */
+  /** Yields the records of each poll, which then count as processed, until the stop. Then it leaves the group. */
   async *polls(): AsyncGenerator<KafkaRecord[]> {
     try {
       while (!this.stop.isSet) {
@@ -110,18 +115,35 @@ export class Session {
 
   private async poll(signal: AbortSignal): Promise<Json> {
     await this.endRenewal();
-    for (;;) {
+    let response = await this.takeReadAhead(signal);
+    while (!response) {
       this.cursor ??= await this.subscribe(signal);
-      const response = await this.consume(signal);
-      if (response) return response;
+      response = await this.consume(signal);
     }
+    for (const gap of response.gaps ?? []) this.http.log("Kafka has deleted records that the group had not read", gap);
+    // Polls grow only for a fast handler of single records.
+    const isFast = !this.options.max_records && this.pollBody.max_records > USUAL_RECORDS;
+    if (isFast && this.readAhead.isUsefulAfter(response.records.length)) {
+      await this.readAhead.begin({ ...this.pollBody, after: this.cursor });
+    }
+    return response;
+  }
+
+  private async takeReadAhead(signal: AbortSignal): Promise<Json> {
+    // If the stop interrupts a poll that commits, the last commit must not be older than that one.
+    if (this.uncommittedCursor) this.moveTo(this.cursor, { uncommitted: this.cursor });
+    const response = await this.readAhead.take(signal);
+    if (!response) return;
+    this.readAhead.noteResponse(response.records.length, { hasCommitted: false });
+    this.moveTo(response.cursor, { uncommitted: this.cursor });
+    return response;
   }
 
   private async consume(signal: AbortSignal): Promise<Json> {
     this.pollBody.after = this.cursor;
     const request = { body: this.pollBody, signal, timeout: this.pollTimeout, isBulkRead: true };
     const response = await this.advance("consume", request);
-    for (const gap of response?.gaps ?? []) this.http.log("Kafka has deleted records that the group had not read", gap);
+    this.readAhead.noteResponse(response?.records.length ?? 0, { hasCommitted: true });
     // The second poll has committed the cursor of the first, which can have passed filtered records.
     if (response?.caught_up && this.wasCaughtUp) this.stop.set();
     this.wasCaughtUp = Boolean(response?.caught_up);
@@ -129,11 +151,12 @@ export class Session {
   }
 
   private async close(): Promise<void> {
+    this.readAhead.discard();
     await this.endRenewal();
     if (!this.mayExist) return;
     let query = {};
     await this.http.atExit("commit", async (limits) => {
-      if (this.processed.size) await this.commitProcessed("call", limits);
+      if (this.uncommittedCursor || this.processed.size) await this.commitProcessed("call", limits);
       const { topic, partition, offset } = this.failedAt ?? {};
       // An operator who skips the record would drop those before it.
       if (this.processed.has(`${topic}/${partition}`)) return;
@@ -161,31 +184,46 @@ export class Session {
       if (!hasCode(error, "consumer_not_found")) throw error;
       this.http.log("the session has ended: subscribing again");
     });
-    // These offsets belong to the old cursor.
-    this.processed.clear();
-    this.cursor = response?.cursor;
+    this.moveTo(response?.cursor);
     return response;
+  }
+
+  private moveTo(cursor?: string, { uncommitted }: { uncommitted?: string } = {}): void {
+    // These offsets belong to the old cursor. After a seek or a rebalance, they could skip records of the new one.
+    this.processed.clear();
+    this.cursor = cursor;
+    this.uncommittedCursor = uncommitted;
   }
 
   /** Also renews the session, even if there is nothing to commit. */
   private async commitProcessed(sendCommit: "once" | "call", limits: Request): Promise<void> {
+    const { cursor, uncommittedCursor } = this;
     const processed = new Map(this.processed);
     await this.http.call("GET", `${this.path}/position`, limits);
+    if (uncommittedCursor) {
+      await this.commit(sendCommit, { ...limits, body: { cursor: uncommittedCursor } });
+      if (this.uncommittedCursor === uncommittedCursor) this.uncommittedCursor = undefined;
+    }
     if (!processed.size) return;
     const up_to = Object.create(null);
     for (const { topic, partition, offset } of processed.values()) {
       up_to[topic] = { ...up_to[topic], [partition]: offset + 1 };
     }
-    const body = { cursor: this.cursor, up_to };
-    this.committing = this.http[sendCommit]("POST", `${this.path}/commit`, { ...limits, body });
+    const offsets = await this.commit(sendCommit, { ...limits, body: { cursor, up_to } });
+    for (const [key, place] of processed) {
+      if (this.processed.get(key) === place && offsets[place.topic]?.[place.partition]) this.processed.delete(key);
+    }
+  }
+
+  /** Returns the offsets that are committed. */
+  private async commit(send: "once" | "call", request: Request): Promise<Json> {
+    this.committing = this.http[send]("POST", `${this.path}/commit`, request);
     const { offsets } = await this.committing.catch((error) => {
       // After a rebalance, the new owners of the partitions read these records again.
       if (!hasCode(error, "partition_not_assigned")) throw error;
       return { offsets: {} };
     });
-    for (const [key, place] of processed) {
-      if (this.processed.get(key) === place && offsets[place.topic]?.[place.partition]) this.processed.delete(key);
-    }
+    return offsets;
   }
 
   private async endRenewal(): Promise<void> {

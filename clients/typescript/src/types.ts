@@ -197,7 +197,7 @@ export interface ConsumeOptions extends ReadOptions {
   assignment_strategy?: "cooperative-sticky" | "range" | "roundrobin";
   filter?: { [field: string]: unknown };
   client_id?: string;
-  /** By default 500. In `consume` and `records`, it grows to 2,000 while the handler is fast. */
+  /** By default 500. In `consume` and `records`, a fast handler gets up to 2,000, and polls read ahead. */
   max_records?: number;
   max_bytes_total?: number;
   /** Returns when the group has processed all records of its topics, also those that other members hold. */

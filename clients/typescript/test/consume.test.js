@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { createServer as createHttpServer } from "node:http";
+import http, { createServer as createHttpServer } from "node:http";
 import { connect, createServer } from "node:net";
 import { pipeline } from "node:stream";
 import { test } from "node:test";
@@ -109,6 +109,22 @@ test("pages continue at their cursor", async (t) => {
   const second = await client.readPage(topic, { max_records: 2, after: first.cursor });
   assert.deepEqual([first.has_more, second.has_more], [true, false]);
   assert.deepEqual([...first.records, ...second.records].map((record) => record.value).sort(), range(3));
+});
+
+test("only a node on another machine compresses records", async (t) => {
+  const topic = await newTopic(range(100));
+  const { hostname, port } = new URL(SLUICE_URL);
+  const encodings = [];
+  const { request } = http;
+  t.mock.method(http, "request", (url, options) => {
+    const sending = request(Object.assign(new URL(url), { hostname }), options);
+    return sending.on("response", ({ headers }) => encodings.push(headers["content-encoding"]));
+  });
+  for (const host of ["localhost", "[::1]", "localhost.test"]) {
+    const page = await new Client(`http://${host}:${port}`).readPage(topic, { from: "earliest", max_records: 100 });
+    assert.equal(page.records.length, 100);
+  }
+  assert.deepEqual(encodings, [undefined, undefined, "zstd"]);
 });
 
 test("polls grow only for a fast handler", async (t) => {

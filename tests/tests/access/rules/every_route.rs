@@ -231,6 +231,18 @@ pub(super) async fn call_of(
     path: &str,
     topic: &str,
 ) -> RouteCall {
+    call_with_queue(node, owner, method, path, topic, None).await
+}
+
+/// Like [`call_of`], but uses `queue` instead of a new one, unless the request needs a receipt.
+async fn call_with_queue(
+    node: &impl TriedNode,
+    owner: &str,
+    method: &str,
+    path: &str,
+    topic: &str,
+    queue: Option<&str>,
+) -> RouteCall {
     let (access, status, mut body) = usage_of(method, path, topic);
     let billing = node.client("billing");
     let group = unique("billing-group");
@@ -288,6 +300,11 @@ pub(super) async fn call_of(
             let polled = owner.consume(&session, json!({"timeout_ms": 0})).await;
             body["cursor"] = polled.expect(200)["cursor"].clone();
         }
+    }
+    if let Some(queue) = queue
+        && !body["receipts"].is_array()
+    {
+        path = path.replace("{queue}", queue);
     }
     if path.contains("{queue}") {
         let queue = TestQueue::named(&billing, &unique("billing-queue"), &[topic]);
@@ -573,7 +590,10 @@ async fn a_second_principal_learns_nothing_about_the_first_from_any_route() {
             let mut requests = Vec::new();
             for method in item.as_object().unwrap().keys() {
                 let method = method.to_uppercase();
-                let call = call_of(&node, "billing", &method, template, &first.topic).await;
+                // This node would check each new queue with Kafka every second.
+                let queue = Some(first.queue.as_str());
+                let call =
+                    call_with_queue(&node, "billing", &method, template, &first.topic, queue).await;
                 requests.push((method, call.path, call.body));
             }
             // Their streams would not end.

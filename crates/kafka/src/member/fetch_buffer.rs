@@ -162,7 +162,6 @@ impl FetchBuffer {
     /// following one begins.
     pub fn begin_response(&mut self) {
         self.taken = Some(TakenRecords::default());
-        self.count_memory();
     }
 
     fn add_to_response(
@@ -237,8 +236,7 @@ impl FetchBuffer {
     }
 
     fn count_memory(&mut self) {
-        let taken_size = self.taken.as_ref().map_or(0, TakenRecords::memory_size);
-        self.counted.set(self.memory_size + taken_size);
+        self.counted.set(self.memory_size);
         let since = || self.counted_since.unwrap_or_else(Instant::now);
         self.counted_since = (!self.counted.is_empty()).then(since);
     }
@@ -246,6 +244,8 @@ impl FetchBuffer {
     /// Frees records if other consumers need their memory. After this,
     /// [`GroupMember::refetch_evicted`](super::GroupMember::refetch_evicted) must precede each drain.
     pub fn evict_if_wanted(&mut self, is_client_active: bool) {
+        self.taken
+            .take_if(|_| !is_client_active && is_memory_short());
         let Some(since) = self.counted_since else {
             return;
         };
@@ -334,9 +334,7 @@ impl FetchBuffer {
             }
         }
         self.count_memory();
-        let summary = self.drain_consumer(consumer, state, limit, visit);
-        self.count_memory();
-        summary
+        self.drain_consumer(consumer, state, limit, visit)
     }
 
     /// Passes up to `quantum` records of the first buffered partition to `visit`, and returns its
@@ -495,9 +493,32 @@ impl FetchBuffer {
 
 #[cfg(test)]
 mod tests {
-    use sluice_types::Partition;
+    use sluice_types::{OffsetReset, Partition};
 
     use super::*;
+    use crate::member::tests::{member, offsets, topic_partition};
+
+    #[tokio::test]
+    async fn a_kept_response_does_not_make_its_client_seem_slow() {
+        let mut member = member(OffsetReset::Earliest, &offsets([(0, 0)]));
+        let record = RecordRef {
+            topic: "t",
+            partition: 0,
+            offset: Offset::ZERO,
+            timestamp: 0,
+            key: None,
+            value: Some(&vec![0; 40_000]),
+            headers: &RecordHeaders::default(),
+        };
+        let buffer = &mut member.fetch_buffer;
+        buffer.push(&topic_partition(0), &record);
+        assert!(buffer.counted_since.is_some());
+        let mut take = |_: &RecordRef<'_>| DrainControl::Take;
+        buffer.begin_response();
+        buffer.drain_quantum(&mut member.state, 1, &mut take);
+        buffer.count_memory();
+        assert!(buffer.taken.is_some() && buffer.counted_since.is_none());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_record_that_was_fetched_again_is_kept_for_a_limited_time() {

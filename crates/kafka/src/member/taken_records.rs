@@ -6,6 +6,7 @@ use std::ops::Range;
 use sluice_types::{Offset, OwnedRecord, RecordHeaders, RecordRef, TopicPartition};
 
 use super::state::PartitionState;
+use crate::client::CopiedMemory;
 
 /// The most memory for the copies. Nearly every response arrives, so copying larger ones would cost
 /// more than fetching a few again.
@@ -18,6 +19,7 @@ pub(super) struct TakenRecords {
     /// All keys and values, so that a record needs no allocation.
     payloads: Vec<u8>,
     memory_size: u64,
+    counted: CopiedMemory,
 }
 
 struct TakenRecord {
@@ -32,10 +34,6 @@ struct TakenRecord {
 }
 
 impl TakenRecords {
-    pub(super) fn memory_size(&self) -> u64 {
-        self.memory_size
-    }
-
     /// Copies a record that is about to be added to the response. Returns false if it cannot, and the
     /// other copies are then useless.
     pub(super) fn add(&mut self, partition: &PartitionState, record: &RecordRef<'_>) -> bool {
@@ -44,6 +42,7 @@ impl TakenRecords {
         if self.memory_size > MAX_BYTES || partition.is_out_of_range() {
             return false;
         }
+        self.counted.set(self.memory_size);
         let key = record.key.map(|key| self.store(key));
         let value = record.value.map(|value| self.store(value));
         self.records.push(TakenRecord {

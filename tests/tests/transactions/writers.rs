@@ -115,6 +115,42 @@ async fn waiting_writers_share_transactions_and_a_refused_one_aborts_no_other() 
     assert!(ends[&0] < 7 * WRITERS as i64 / 4, "{ends:?}");
 }
 
+#[tokio::test]
+async fn after_a_shared_transaction_has_failed_each_writer_gets_its_own_outcome() {
+    let prefix = unique("sluice");
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_KAFKA__TRANSACTION_PREFIX", &prefix);
+    let node = node.start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let client = topic.client();
+    // These have the same transactional id.
+    let names = (0..).map(|number: u32| format!("w{number}"));
+    let writers = names.filter(|name| crc32fast::hash(name.as_bytes()).is_multiple_of(16));
+    let writers = Vec::from_iter(writers.take(12));
+    // Only a quick round lets the next one have several writers.
+    for sequence in 1..=2 {
+        let body = numbered(&topic, &writers[0], sequence);
+        assert_eq!(outcome(client, body).await, "written");
+    }
+    // Another client overwrites the number of one, which shows only during its round.
+    let broken = &writers[6];
+    let group = format!("{prefix}:writer::{broken}");
+    let overwriting = topic.kafka().commit(&group, "__sluice-writers", [(0, 0)]);
+    overwriting.await.unwrap();
+
+    let write = async |writer: &String| {
+        let body = numbered(&topic, writer, 1);
+        if writer == broken {
+            transaction(client, body).await.expect(500);
+        } else {
+            assert_eq!(outcome(client, body).await, "written");
+        }
+    };
+    join_all(writers[1..].iter().map(write)).await;
+    let expected = [["1", "2"].as_slice(), &["1"; 10]].concat();
+    expect_values(topic.kafka(), topic.name(), &expected).await;
+}
+
 /// These nodes know nothing of each other, and keep nothing when they end.
 #[tokio::test]
 async fn kafka_alone_recognises_a_repetition() {

@@ -78,7 +78,11 @@ fn attempt(
         let records = records.collect();
         writes.push(ConditionalWrite { records, commit });
     }
-    let results = producer.run_conditionals(writes, deadline, |_, _| Ok(()))?;
+    let results = match producer.run_conditionals(writes, deadline, |_, _| Ok(())) {
+        // One writer's partition may be unavailable. Repeating the round would use up the time of all.
+        Err(Failure::Temporary(error)) if tasks.len() > 1 => return Err(Failure::Final(error)),
+        results => results?,
+    };
     let mut answers = Vec::new();
     for (commit, result) in commits.into_iter().zip(results) {
         let last = LastWrite::parse(&result.commits, &commit.group)?;

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::json;
 use sluice_tests::{ApiClient, ApiResponse, TestNode, TestTopic, unique};
 
-use crate::operations::{DEADLINE, dev};
+use crate::operations::DEADLINE;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -66,7 +66,8 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiResponse {
                 headers.push("Content-Type: application/json".to_owned());
                 body = Some(value());
             }
-            "-N" => {}
+            "--retry" => drop(value()),
+            "-N" | "-i" | "--retry-all-errors" => {}
             url => {
                 let local = url.strip_prefix("http://localhost:8080");
                 path = Some(local.expect("an address of the node").to_owned());
@@ -87,36 +88,29 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiResponse {
     client.send(request).await.response()
 }
 
-/// Runs the commands of a section on a new node. `CURSOR` in them stands for the latest cursor.
-async fn run_section(page: &str, heading: &str) -> (Vec<String>, Vec<ApiResponse>) {
-    let commands = commands_in(page, heading);
-    let node = dev::start().await;
-    let client = node.client();
-    let mut responses = Vec::new();
-    let mut cursor = String::new();
-    for command in &commands {
-        let response = run_curl(&client, &command.replace("CURSOR", &cursor)).await;
-        assert!(
-            matches!(response.status, 200 | 204),
-            "{command}\n{}",
-            response.text
-        );
-        if let Some(latest) = response.json["cursor"].as_str() {
-            latest.clone_into(&mut cursor);
-        }
-        responses.push(response);
-    }
-    (commands, responses)
+/// Returns the commands under a heading, which must be as many as the test expects.
+fn steps<const N: usize>(page: &str, heading: &str) -> [String; N] {
+    commands_in(page, heading)
+        .try_into()
+        .expect("the page has as many steps as this test")
+}
+
+/// Starts `sluice dev` with the topic that the pages use.
+async fn start_dev() -> TestNode {
+    let node = TestNode::builder().subcommand("dev");
+    node.arg("--topic").arg("payments:1").start().await
+}
+
+/// Runs a command in which `CURSOR` stands for the cursor of an earlier response.
+async fn run_after(client: &ApiClient, command: &str, earlier: &ApiResponse) -> ApiResponse {
+    let command = command.replace("CURSOR", earlier.str_field("cursor"));
+    run_curl(client, &command).await
 }
 
 #[tokio::test]
 async fn the_readme_reads_the_record_that_it_writes() {
-    let commands = commands_in("README.md", "## Queues and streams");
-    let [write, receive, acknowledge, follow] = &commands[..] else {
-        panic!("the page has other steps than this test: {commands:#?}");
-    };
-    let node = TestNode::builder().subcommand("dev");
-    let node = node.arg("--topic").arg("payments:1").start().await;
+    let [write, receive, acknowledge, follow] = &steps("README.md", "## Queues and streams");
+    let node = start_dev().await;
     let client = node.client();
     assert_eq!(run_curl(&client, write).await["offset"], 0);
     let received = run_curl(&client, receive).await;
@@ -131,48 +125,79 @@ async fn the_readme_reads_the_record_that_it_writes() {
 
 #[tokio::test]
 async fn the_first_command_of_the_quick_start_shows_records() {
-    let (_, responses) = run_section("docs/start/quick-start.md", "## The first records").await;
-    let newest = responses[0].json.as_array().expect("a bare array");
-    assert_eq!(newest.len(), 3);
-}
-
-#[tokio::test]
-async fn the_one_call_guide_works_as_it_is_printed() {
-    let (commands, responses) = run_section("docs/guides/produce.md", "## The one-call API").await;
-    let [topics, written, read, newest] = &responses[..] else {
-        panic!("the page has other steps than this test: {commands:#?}");
-    };
-    assert_eq!(topics.json[1]["topic"], "orders");
-    assert_eq!(written["success"], true);
-    assert!(written["offset"].is_i64());
-    assert_eq!(read["count"], 5);
+    let [newest] = &steps("docs/start/quick-start.md", "## The first records");
+    let node = start_dev().await;
+    let newest = run_curl(&node.client(), newest).await;
     let newest = newest.json.as_array().expect("a bare array");
-    assert_eq!(newest.len(), 5);
+    assert_eq!(newest.len(), 3);
     let times = newest.iter().map(|message| message["timestamp"].as_str());
     assert!(times.is_sorted(), "oldest first");
 }
 
 #[tokio::test]
-async fn the_loop_of_the_consumer_guide_commits_what_it_reads() {
-    let (commands, responses) = run_section("docs/guides/consume.md", "## The loop").await;
-    let [subscribed, read, committed, deleted] = &responses[..] else {
-        panic!("the page has other steps than this test: {commands:#?}");
-    };
-    assert_eq!(subscribed["assignment"], json!({"orders": [0, 1, 2]}));
-    let last = read.records().last().expect("the poll returns records");
-    assert!(last["value"].is_object(), "{last}");
-    let next = last["offset"].as_i64().expect("an offset is a number") + 1;
-    let partition = last["partition"].to_string();
-    assert_eq!(committed["offsets"]["orders"][&partition], next);
-    assert_eq!(deleted.status, 204);
+async fn the_one_call_guide_works_as_it_is_printed() {
+    let page = "docs/guides/one-call.md";
+    let [write, read] = &steps(page, "## Write and read");
+    let [newest, topics] = &steps(page, "## Look without consuming");
+    let node = start_dev().await;
+    let client = node.client();
+    assert_eq!(run_curl(&client, write).await["success"], true);
+    assert_eq!(run_curl(&client, read).await["count"], 1);
+    assert_eq!(run_curl(&client, newest).await.json[0]["key"], "anna");
+    assert_eq!(run_curl(&client, topics).await.json[0]["topic"], "events");
+}
+
+#[tokio::test]
+async fn the_producer_guide_stores_a_repeated_payment_once() {
+    let page = "docs/guides/produce.md";
+    let [write] = &steps(page, "## Write records");
+    let [partly_wrong] = &steps(page, "## Check every result");
+    let [with_key] = &steps(page, "## Retry without duplicates");
+    let node = start_dev().await;
+    let client = node.client();
+    assert_eq!(run_curl(&client, write).await["offsets"][1]["offset"], 1);
+
+    let partly_written = run_curl(&client, partly_wrong).await;
+    assert_eq!(partly_written.status, 200);
+    let error = &partly_written["offsets"][1]["error"];
+    assert_eq!(error["code"], "partition_not_found");
+
+    let first = run_curl(&client, with_key).await;
+    let repeat = run_curl(&client, with_key).await;
+    assert_eq!(repeat.header("idempotent-replayed"), Some("true"));
+    assert_eq!(repeat.text, first.text);
+    let changed = run_curl(&client, &with_key.replace(":20}", ":21}")).await;
+    assert_eq!(changed["code"], "idempotency_key_reused");
+}
+
+#[tokio::test]
+async fn the_consumer_guide_survives_a_lost_response_and_a_crash() {
+    let page = "docs/guides/consume.md";
+    let [write, subscribe, poll] = &steps(page, "## The loop");
+    let [commit, delete] = &steps(page, "## Stop");
+    let node = start_dev().await;
+    let client = node.client();
+    assert_eq!(run_curl(&client, write).await.status, 200);
+    let subscribed = run_curl(&client, subscribe).await;
+    let first = run_after(&client, poll, &subscribed).await;
+    assert_eq!(first["records"][0]["value"]["total"], 10);
+    let second = run_after(&client, poll, &first).await;
+    assert_eq!(second["records"][0]["value"]["total"], 20);
+
+    let repeated = run_after(&client, poll, &first).await;
+    assert_eq!(repeated["records"], second["records"]);
+    let restarted = run_curl(&client, subscribe).await;
+    let uncommitted = run_after(&client, poll, &restarted).await;
+    assert_eq!(uncommitted["records"], second["records"]);
+
+    let committed = run_after(&client, commit, &uncommitted).await;
+    assert_eq!(committed["offsets"], json!({"payments": {"0": 2}}));
+    assert_eq!(run_curl(&client, delete).await.status, 204);
 }
 
 #[tokio::test]
 async fn the_queue_of_the_guide_delivers_a_message() {
-    let commands = commands_in("docs/guides/queues.md", "## A worker over HTTP");
-    let [receive, acknowledge, describe] = &commands[..] else {
-        panic!("the page has other steps than this test: {commands:#?}");
-    };
+    let [receive, acknowledge, describe] = &steps("docs/guides/queues.md", "## A worker over HTTP");
     let topic = TestTopic::create(1).await;
     let queue = unique("queue");
     topic.write(0, 2).await;

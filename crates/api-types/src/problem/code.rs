@@ -246,7 +246,7 @@ codes! {
             cause: "With `auto_offset_reset` set to `none`, a partition has no valid position, for example because of retention. The response has `topic`, `partition`, `position` and the valid `range`.",
         }
         OutOfSequence = "out_of_sequence", 409, "Not the next sequence number", Client, Refused {
-            cause: "The `sequence` of a [transaction](../guides/produce.md#transactions) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
+            cause: "The `sequence` of a [transaction](../guides/transactions.md) skips a number, is lower than the writer's last one, or repeats the last one with other records. Nothing was written. The response has the last `sequence`.",
             action: "Continue after that number. Give each process its own writer, and send its transactions one at a time.",
         }
         SessionNotTransactional = "session_not_transactional", 409, "The session cannot use transactions", Client, Refused {
@@ -445,7 +445,7 @@ codes! {
         }
         OutcomeUnknown = "outcome_unknown", 504, "The outcome is unknown", Kafka, Unknown {
             cause: "The deadline passed or a node was lost while the request was in progress. It may have been applied, or may still be. For a produce request, this concerns the records whose entry in `offsets` has this code.",
-            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it has an [`Idempotency-Key`](../guides/produce.md#retry-without-duplicates), or is a [transaction](../guides/produce.md#transactions) with a `writer` or a `cursor`.",
+            retry: "Safe for a commit with `offsets` or `cursor`, a seek, and a change of a queue or node. A repeated write may duplicate records, unless it has an [`Idempotency-Key`](../guides/produce.md#retry-without-duplicates), or is a [transaction](../guides/transactions.md) with a `writer` or a `cursor`.",
             action: "Repeat the request, or check its effect.",
         }
         KafkaFeatureMissing = "kafka_feature_missing", 501, "Kafka lacks a feature", Kafka, Refused {

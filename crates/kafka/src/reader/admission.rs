@@ -5,10 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_runtime::{Deadline, Headroom, HeldBytes, ResponseBudget};
+use sluice_runtime::{Deadline, Headroom, Permit, Permits, ResponseBudget};
 use sluice_types::{KafkaIdentity, Limit, PrincipalName, TopicName};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::range_reader::RangeReader;
@@ -20,6 +19,7 @@ use crate::{Error, Kafka};
 /// The maximum number of topics that are read at the same time. Each needs a Kafka consumer and a
 /// thread.
 const MAX_CONCURRENT_READS: usize = 8;
+const MAX_READS_OF_PRINCIPAL: usize = MAX_CONCURRENT_READS / 2;
 /// How long a request waits for one of these places, and for free memory.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many idle Kafka consumers are kept for the next request.
@@ -49,9 +49,7 @@ pub(super) struct Shared {
     /// The budget for all responses of the node, and one of half the size for these responses. So
     /// clients that read them slowly cannot use the memory that sessions need.
     pub(super) response_budgets: [ResponseBudget; 2],
-    read_permits: Arc<Semaphore>,
-    /// The limit that keeps one principal from taking all permits. Each read counts as one byte.
-    read_shares: ResponseBudget,
+    read_permits: Permits,
     /// The least recently used first.
     idle_readers: Mutex<Vec<ReusableReader>>,
 }
@@ -69,8 +67,7 @@ impl TopicReader {
         Self(Arc::new(Shared {
             kafka: Arc::clone(kafka),
             response_budgets: [response_budget.clone(), response_budget.half()],
-            read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
-            read_shares: ResponseBudget::new(MAX_CONCURRENT_READS as u64),
+            read_permits: Permits::new(MAX_CONCURRENT_READS, MAX_READS_OF_PRINCIPAL),
             idle_readers: Mutex::default(),
         }))
     }
@@ -100,17 +97,8 @@ impl TopicReader {
     ) -> Result<(AdmittedRead, Waiting), Error> {
         self.0.kafka.accounts.breaker().check()?;
         let account = self.0.kafka.accounts.get(identity).await?;
-        let permit = async {
-            let share = match principal {
-                Some(_) => Some(self.0.read_shares.of(principal).hold_when_free(1).await),
-                None => None,
-            };
-            (
-                share,
-                Arc::clone(&self.0.read_permits).acquire_owned().await,
-            )
-        };
-        let Ok((share, Ok(permit))) = timeout_at(wait_end(deadline), permit).await else {
+        let acquiring = self.0.read_permits.acquire(principal);
+        let Ok(permit) = timeout_at(wait_end(deadline), acquiring).await else {
             return Err(Error::LimitReached(Limit::TopicReads));
         };
         let caller = Arc::new(());
@@ -121,7 +109,6 @@ impl TopicReader {
             deadline,
             caller: Arc::downgrade(&caller),
             _permit: permit,
-            _share: share,
         };
         Ok((read, Waiting { _caller: caller }))
     }
@@ -157,8 +144,7 @@ pub(super) struct AdmittedRead {
     pub(super) runtime: Handle,
     pub(super) deadline: Deadline,
     caller: Weak<()>,
-    _permit: OwnedSemaphorePermit,
-    _share: Option<HeldBytes>,
+    _permit: Permit,
 }
 
 impl AdmittedRead {

@@ -1,6 +1,7 @@
 //! Holds what all users of Kafka in a node share, and answers questions about the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ pub struct Kafka {
     reachability: ReachabilityCache,
     fenced_brokers: IntGaugeVec,
     logged_features: Once,
+    deletions: AtomicU64,
 }
 
 impl Kafka {
@@ -77,7 +79,19 @@ impl Kafka {
             reachability: ReachabilityCache::default(),
             fenced_brokers,
             logged_features: Once::new(),
+            deletions: AtomicU64::new(0),
         }))
+    }
+
+    /// Notes that this node may have deleted a topic or its records, so that readers stop relying on
+    /// what they remember. That is too rare to tell topics apart.
+    pub fn note_deletion(&self) {
+        self.deletions.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns how many deletions were noted.
+    pub(crate) fn deletions(&self) -> u64 {
+        self.deletions.load(Ordering::SeqCst)
     }
 
     /// Returns the number of partitions of each topic. Topics that Kafka does not have are left

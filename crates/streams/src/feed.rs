@@ -284,7 +284,8 @@ impl Feed {
         let is_reading = {
             let state = self.state.lock();
             let is_well = state.failure.is_none() && state.missing_since.is_none();
-            is_well && state.reader == Reader::Running
+            let is_outdated = state.log.as_deref().is_some_and(TopicLog::is_outdated);
+            is_well && !is_outdated && state.reader == Reader::Running
         };
         if !is_reading {
             self.describe_until(deadline).await?;

@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::{TestQueue, unique};
 
 use super::{DAY, Fixture, Version3, WEEK};
@@ -57,6 +58,36 @@ async fn a_team_changes_and_deletes_its_topic() {
         let late = team.call(method, &path, body).await;
         late.expect_problem(404, "topic_not_found");
     }
+}
+
+#[tokio::test]
+async fn pages_have_no_records_that_their_node_has_just_deleted() {
+    let fixture = Fixture::shared().await;
+    let platform = fixture.client("platform");
+    let topic = fixture.create_topic().await;
+    let path = format!("/api/topics/{topic}");
+    let records = format!("{path}/records");
+    let start = format!("{records}?timeout_ms=100");
+    let start = platform.call(Method::GET, &start, ()).await.expect(200);
+    let after = start.str_field("cursor");
+    let page = async |timeout_ms: u32| {
+        let url = format!("{records}?max_records=1&after={after}&timeout_ms={timeout_ms}");
+        platform.call(Method::GET, &url, ()).await
+    };
+    let written = ["1", "2", "3"].map(TestRecord::value);
+    fixture.kafka.produce(&topic, written).await.unwrap();
+    for timeout_ms in [30_000, 0] {
+        assert_eq!(page(timeout_ms).await.expect(200).records().len(), 1);
+    }
+
+    let emptied = platform.call(Method::DELETE, &records, ()).await;
+    emptied.expect(204);
+    for timeout_ms in [0, 100] {
+        let empty = page(timeout_ms).await.expect(200);
+        assert!(empty.records().is_empty(), "{}", empty.text);
+    }
+    platform.call(Method::DELETE, &path, ()).await.expect(204);
+    page(100).await.expect_problem(404, "topic_not_found");
 }
 
 #[tokio::test]

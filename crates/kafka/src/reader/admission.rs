@@ -82,7 +82,7 @@ impl TopicReader {
         let idle = self.0.idle_readers.lock();
         let mut logs = idle.iter().filter_map(|idle| idle.reader.log.clone());
         logs.rfind(|log| {
-            let is_recent = log.described_at.elapsed() < RECENT_TIME;
+            let is_recent = log.described_at.elapsed() < RECENT_TIME && !log.is_outdated();
             is_recent && log.topic == *topic && log.identity == *identity
         })
     }

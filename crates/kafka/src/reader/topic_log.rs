@@ -27,6 +27,8 @@ pub struct TopicLog {
     pub offsets: Vec<Range<i64>>,
     pub(super) identity: KafkaIdentity,
     pub(super) described_at: Instant,
+    /// The node's count of deletions before Kafka was asked.
+    deletions: u64,
     kafka: Arc<Kafka>,
     account: Arc<KafkaAccount>,
     /// The login of the account when the topic was described.
@@ -45,6 +47,7 @@ impl TopicLog {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<Self, Error> {
+        let deletions = kafka.deletions();
         let topics = vec![topic.clone()];
         let counts = kafka
             .describe_topics_for(AclOperation::Read, &topics, identity, deadline)
@@ -77,6 +80,7 @@ impl TopicLog {
                 .collect(),
             identity: identity.clone(),
             described_at: Instant::now(),
+            deletions,
             kafka: Arc::clone(kafka),
             account,
             login,
@@ -99,6 +103,11 @@ impl TopicLog {
             confirmed.is_ok_and(|confirmed| confirmed == asked)
         });
         confirming.await.unwrap_or(false)
+    }
+
+    /// Returns whether this node may have emptied or deleted the topic since it was described.
+    pub fn is_outdated(&self) -> bool {
+        self.deletions != self.kafka.deletions()
     }
 
     /// Returns whether both were described with the same credentials.

@@ -163,6 +163,16 @@ impl Buffer {
         all.for_each(|wake| wake.notify_one());
     }
 
+    /// Returns the memory of the records.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the offset from which all records are buffered, for each partition.
+    pub(crate) fn starts(&self) -> impl Iterator<Item = i64> {
+        self.partitions.iter().map(|partition| partition.start)
+    }
+
     /// Returns the offset after the buffered records, for each partition.
     pub(crate) fn ends(&self) -> impl Iterator<Item = i64> {
         self.partitions.iter().map(|partition| partition.end)
@@ -227,7 +237,7 @@ impl Buffer {
     /// fits. Then others that are as far behind need no reader.
     pub(crate) fn prepend(&mut self, from: &[(usize, i64)], batch: &Batch, max_bytes: u64) {
         let size: u64 = batch.records.iter().map(|record| record.size).sum();
-        if self.bytes.load(Ordering::Relaxed) + size > max_bytes {
+        if self.bytes() + size > max_bytes {
             return;
         }
         let reaches = |(number, end): &&(usize, i64)| {
@@ -254,7 +264,7 @@ impl Buffer {
 
     /// Drops the oldest records until the others have at most `max_bytes`.
     pub(crate) fn trim(&mut self, max_bytes: u64) {
-        while self.bytes.load(Ordering::Relaxed) > max_bytes
+        while self.bytes() > max_bytes
             && let Some(number) = self.arrivals.pop_front()
             && let partition = &mut self.partitions[number as usize]
             && let Some(record) = partition.records.pop_front()

@@ -128,6 +128,7 @@ impl TopicStreams {
             identity: identity.clone(),
             state: Mutex::default(),
             described: tokio::sync::Mutex::default(),
+            refill_failed_at: tokio::sync::Mutex::default(),
             _place: place,
         });
         feeds.push(Arc::downgrade(&feed));
@@ -154,6 +155,8 @@ pub(crate) struct Feed {
     pub(crate) state: Mutex<FeedState>,
     /// When Kafka was last asked, and its response. Locked while it is asked.
     described: tokio::sync::Mutex<Option<(Instant, Result<Description, KafkaError>)>>,
+    /// When a [refill](Self::refill) has last failed. Locked during one.
+    pub(crate) refill_failed_at: tokio::sync::Mutex<Option<Instant>>,
     _place: Reservation<Count>,
 }
 

@@ -10,6 +10,7 @@
 //!   record.rs  a record, and its JSON in each format     cursor.rs  the text of a position
 //!   convert.rs filters and encodes records, within limits line.rs    keeps JSON on one line
 //!   page.rs    reads a page instead, with the same start and cursor, and can wait for it
+//!   refill.rs  puts records back into the buffer for waiting pages
 //! ```
 //! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
 //! capacity, so nothing is queued for it, and nobody waits for it.
@@ -25,6 +26,7 @@ mod line;
 mod metrics;
 mod page;
 mod record;
+mod refill;
 mod start;
 mod stream;
 

@@ -1,7 +1,7 @@
 //! Reads a topic page by page. A page begins where a stream would, and ends with the same kind of cursor.
 //!
-//! A page that waits is a client of the topic's feed, like a stream. It reads from Kafka only while its
-//! position is outside the feed's buffer.
+//! A page that waits is a client of the topic's feed, like a stream. It searches in Kafka only if its
+//! position is outside the feed's buffer, and the buffer cannot be refilled up to it.
 
 use std::future::pending;
 use std::num::NonZeroUsize;
@@ -18,7 +18,7 @@ use sluice_kafka::{
 use sluice_runtime::Deadline;
 use sluice_types::{Offset, Partition, TopicName};
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::buffer::{Batch, PullSize, Subscriber};
 use crate::cursor::{Cursor, Position};
@@ -31,6 +31,9 @@ const PULL_SIZE: PullSize = PullSize {
     total: u64::MAX,
     each: 1 << 20,
 };
+
+/// How long a page waits for a refill, at most. It also leaves half of its time to its own search.
+const MAX_REFILL_TIME: Duration = Duration::from_secs(5);
 
 /// What a client wants of a page.
 pub struct PageSpec {
@@ -212,7 +215,16 @@ impl PageReader<'_> {
 
     /// Searches the buffer, or else Kafka. Returns `None` if that must be repeated after a pause.
     async fn find_next(&mut self, subscription: &mut Subscription) -> Result<Option<Found>, Error> {
-        if let Some((offsets, batch)) = self.pull(subscription)? {
+        let mut pulled = self.pull(subscription)?;
+        if pulled.is_none()
+            && let Some(position) = &self.position
+        {
+            let patience = MAX_REFILL_TIME.min(self.search.deadline.remaining() / 2);
+            let refilling = subscription.feed.refill(position, &self.spec.stream);
+            let _ = timeout(patience, refilling).await;
+            pulled = self.pull(subscription)?;
+        }
+        if let Some((offsets, batch)) = pulled {
             let records = batch.records.iter();
             let records = records.map(|it| (it.partition as i32, Arc::clone(&it.content)));
             let reader = &self.streams.0.reader;

@@ -11,7 +11,7 @@ use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_types::{OwnedRecord, RecordRef};
 
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
-const OVERHEAD_BYTES: u64 = 320;
+pub(crate) const OVERHEAD_BYTES: u64 = 320;
 
 /// The most headers of a record that the index has, and the memory of each there.
 const MAX_INDEXED_HEADERS: usize = 64;

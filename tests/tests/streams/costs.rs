@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use futures::future::join_all;
 use kacrab_protocol::generated::{FetchResponseData, ListOffsetsResponseData};
 use reqwest::Method;
 use sluice_tests::kafka::RewritingProxy;
@@ -104,6 +105,30 @@ async fn further_pages_and_repeated_requests_do_not_fetch_their_records_again() 
     assert!(costs.fetches < 10, "for 30 requests: {costs:?}");
     topic.produce([record(COUNT + 1)]).await;
     assert_eq!(newest().await, Some(COUNT + 1));
+}
+
+#[tokio::test]
+async fn waiting_pages_with_cursors_from_before_the_nodes_reader_share_one_read() {
+    const COUNT: i64 = 2_000;
+    let metered = Metered::start(3).await;
+    let topic = &metered.topic;
+    let start = page(topic, "").await;
+    let after = start.str_field("cursor");
+    let padding = "x".repeat(200);
+    let record = |n: i64| {
+        let record = number(n as i32 % 3, n).key(&*padding);
+        record.header("id", n.to_string())
+    };
+    topic.produce((0..COUNT).map(record)).await;
+
+    join_all((0..COUNT).step_by(20).map(async |n| {
+        let query = format!("timeout_ms=30000&after={after}&header=id={n}");
+        assert_eq!(numbers(&page(topic, &query).await, "value"), [n]);
+    }))
+    .await;
+    let costs = metered.take();
+    let log_bytes = COUNT as usize * padding.len();
+    assert!(costs.bytes < 3 * log_bytes, "{costs:?}");
 }
 
 #[tokio::test]

@@ -215,18 +215,17 @@ impl<'a> TopicAdmin<'a> {
             self.admin.delete_topic(topic).await?;
             id
         };
-        let is_gone = async || self.admin.is_gone(self.topic, id).await;
-        let confirmed = self.confirm(is_gone).await;
-        self.admin.kafka.note_deletion();
-        confirmed
+        self.confirm(async || self.admin.is_gone(self.topic, id).await)
+            .await
     }
 
     /// Deletes the records of the topic. If a queue uses it, that must be forced.
     pub(crate) async fn empty(&self, is_forced: bool) -> Result<(), Problem> {
         let expected = self.check_deletion(is_forced).await?;
         let emptied = self.admin.empty_topic(self.topic, expected).await;
-        self.admin.kafka.note_deletion();
-        emptied.map_err(|error| deletion_error(error, expected))
+        emptied.map_err(|error| deletion_error(error, expected))?;
+        let deadline = self.admin.deadline.instant();
+        Ok(tell_all_nodes(self.request.state(), self.topic, deadline).await?)
     }
 
     /// Returns the id for which the precondition holds.

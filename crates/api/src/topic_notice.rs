@@ -1,5 +1,5 @@
-//! Tells all nodes that a topic was created, deleted or given partitions, so that their next write uses
-//! the partitions that it has now.
+//! Tells all nodes that a topic was created, emptied, deleted or given partitions, so that their next
+//! write or page uses the partitions and records that it has now.
 
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ impl PeerCall for TopicNotice {
 
 fn take_notice(state: &AppState, notice: &TopicNotice) {
     state.guarded.note_topic_change(&notice.topic);
+    state.kafka.note_topic_change();
 }
 
 /// Returns when every node knows of a change that all brokers have applied, or is dead.

@@ -44,7 +44,7 @@ pub struct Kafka {
     reachability: ReachabilityCache,
     fenced_brokers: IntGaugeVec,
     logged_features: Once,
-    deletions: AtomicU64,
+    topic_changes: AtomicU64,
 }
 
 impl Kafka {
@@ -79,19 +79,19 @@ impl Kafka {
             reachability: ReachabilityCache::default(),
             fenced_brokers,
             logged_features: Once::new(),
-            deletions: AtomicU64::new(0),
+            topic_changes: AtomicU64::new(0),
         }))
     }
 
-    /// Notes that this node may have deleted a topic or its records, so that readers stop relying on
-    /// what they remember. That is too rare to tell topics apart.
-    pub fn note_deletion(&self) {
-        self.deletions.fetch_add(1, Ordering::SeqCst);
+    /// Notes that a topic was changed through Sluice, so that readers stop relying on their descriptions.
+    /// That is too rare to tell topics apart.
+    pub fn note_topic_change(&self) {
+        self.topic_changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Returns how many deletions were noted.
-    pub(crate) fn deletions(&self) -> u64 {
-        self.deletions.load(Ordering::SeqCst)
+    /// Returns how many changes of topics were noted.
+    pub(crate) fn topic_changes(&self) -> u64 {
+        self.topic_changes.load(Ordering::SeqCst)
     }
 
     /// Returns the number of partitions of each topic. Topics that Kafka does not have are left

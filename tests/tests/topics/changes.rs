@@ -61,7 +61,7 @@ async fn a_team_changes_and_deletes_its_topic() {
 }
 
 #[tokio::test]
-async fn pages_have_no_records_that_their_node_has_just_deleted() {
+async fn pages_have_no_records_that_were_just_deleted_through_sluice() {
     let fixture = Fixture::shared().await;
     let platform = fixture.client("platform");
     let topic = fixture.create_topic().await;

@@ -27,8 +27,8 @@ pub struct TopicLog {
     pub offsets: Vec<Range<i64>>,
     pub(super) identity: KafkaIdentity,
     pub(super) described_at: Instant,
-    /// The node's count of deletions before Kafka was asked.
-    deletions: u64,
+    /// The node's count of changes before Kafka was asked.
+    topic_changes: u64,
     kafka: Arc<Kafka>,
     account: Arc<KafkaAccount>,
     /// The login of the account when the topic was described.
@@ -47,7 +47,7 @@ impl TopicLog {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<Self, Error> {
-        let deletions = kafka.deletions();
+        let topic_changes = kafka.topic_changes();
         let topics = vec![topic.clone()];
         let counts = kafka
             .describe_topics_for(AclOperation::Read, &topics, identity, deadline)
@@ -80,7 +80,7 @@ impl TopicLog {
                 .collect(),
             identity: identity.clone(),
             described_at: Instant::now(),
-            deletions,
+            topic_changes,
             kafka: Arc::clone(kafka),
             account,
             login,
@@ -105,9 +105,9 @@ impl TopicLog {
         confirming.await.unwrap_or(false)
     }
 
-    /// Returns whether this node may have emptied or deleted the topic since it was described.
+    /// Returns whether the topic may have been changed through Sluice since it was described.
     pub fn is_outdated(&self) -> bool {
-        self.deletions != self.kafka.deletions()
+        self.topic_changes != self.kafka.topic_changes()
     }
 
     /// Returns whether both were described with the same credentials.

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use sluice_api_types::replies::{PendingReply, ReceivedReply, ReplyQuery};
-use sluice_formats::HeadersFormat;
 use sluice_http::routing::serve_waiting;
 use sluice_runtime::Deadline;
 
 use super::search::{ReplySearch, ReplySource};
 use crate::prelude::*;
-use crate::streams::query::requested_format;
+use crate::streams::spec::formats_of;
 
 operation! {
     /// Continues to wait for the reply to a request.
@@ -48,17 +47,13 @@ impl Input for WaitForReply {
         let topic = request.path_topic()?;
         let (query, errors) = request.query();
         let query = Fields::<ReplyQuery>::from_query(query, errors).parse()?;
-        let formats = [query.key_format, query.value_format];
-        let format = requested_format(request, formats, query.as_text);
-        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
         let source = ReplySource {
             topic,
             correlation_header: query.correlation_header.0,
-            format: format.with(query.protobuf_names.with_defaults(defaults)),
-            headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
+            formats: formats_of!(query),
         };
         Ok(Self {
-            allowed: source.filter(request, Filter::default()),
+            allowed: source.allowed(request),
             search: ReplySearch {
                 source,
                 correlation_id: query.correlation_id.0,

@@ -6,7 +6,6 @@ use sluice_access::usage::RecordCounts;
 use sluice_api_types::replies::{
     PendingReply, ReceivedReply, RequestPosition, RequestQuery, RequestRecord,
 };
-use sluice_formats::HeadersFormat;
 use sluice_http::routing::serve_waiting;
 use sluice_runtime::Deadline;
 use uuid::Uuid;
@@ -15,7 +14,7 @@ use super::search::{Outcome, ReplySearch, ReplySource};
 use crate::prelude::*;
 use crate::produce::idempotency::{KEY_ERRORS, KeyHeader, Stored};
 use crate::produce::single::SingleRecord;
-use crate::streams::query::requested_format;
+use crate::streams::spec::formats_of;
 
 /// With the 5 s that follow every wait, the write has the 30 s of any other.
 const EXTRA_WRITE_TIME: Duration = Duration::from_secs(25);
@@ -97,19 +96,15 @@ impl Input for SendRequest {
             &query.reply_topic_header.0,
             query.reply_topic.0.as_str(),
         )?;
-        let formats = [query.key_format, query.value_format];
-        let format = requested_format(request, formats, query.as_text);
-        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
         let source = ReplySource {
             topic: query.reply_topic.0,
             correlation_header: query.correlation_header.0,
-            format: format.with(query.protobuf_names.with_defaults(defaults)),
-            headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
+            formats: formats_of!(query),
         };
         Ok(Self {
             record,
             correlation_id,
-            allowed: source.filter(request, Filter::default()),
+            allowed: source.allowed(request),
             source,
             wait: query.timeout_ms.0,
         })

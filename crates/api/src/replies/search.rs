@@ -1,8 +1,7 @@
 //! Searches the reply topic for the record with a correlation id, and responds with what it has found.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
@@ -10,13 +9,14 @@ use actix_web::http::header::{HeaderValue, LOCATION};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_api_types::replies::{PendingReply, RequestPosition};
-use sluice_formats::{HeadersFormat, MessageFormat, write_string};
+use sluice_formats::write_string;
 use sluice_kafka::{Error as KafkaError, TailRecords, TimeRange};
 use sluice_runtime::Deadline;
 use sluice_streams::{Cursor, Error, Page, PageSpec, Selection, Start, StreamSpec};
 use sluice_types::FilterField;
 
 use crate::prelude::*;
+use crate::streams::spec::{QueryFormats, stream_spec};
 
 /// The parameters that the URL of a 202 takes over from its request.
 const KEPT_PARAMETERS: [&str; 7] = [
@@ -38,8 +38,7 @@ const MAX_LOCATION_BYTES: usize = 3_000;
 pub(super) struct ReplySource {
     pub(super) topic: TopicName,
     pub(super) correlation_header: String,
-    pub(super) format: MessageFormat,
-    pub(super) headers: HeadersFormat,
+    pub(super) formats: QueryFormats,
 }
 
 /// The search for the reply to one request.
@@ -69,26 +68,14 @@ impl ReplySource {
         }
     }
 
-    /// Returns the filter for the records that the caller may read, and that match `requested`.
-    pub(super) fn filter(&self, request: &RequestContext, requested: Filter) -> ReadFilter {
+    /// Returns the filter for the records that the caller may read.
+    pub(super) fn allowed(&self, request: &RequestContext) -> ReadFilter {
         let topics = std::slice::from_ref(&self.topic);
-        request.caller().read_filter(requested, topics)
+        request.caller().read_filter(Filter::default(), topics)
     }
 
     fn stream(&self, request: &RequestContext, start: Start, requested: Filter) -> StreamSpec {
-        let caller = request.caller();
-        StreamSpec {
-            selection: self.selection(),
-            start,
-            offsets: BTreeMap::new(),
-            stops_at_end: true,
-            filter: Arc::new(self.filter(request, requested)),
-            format: self.format,
-            headers: self.headers,
-            schema_rights: request.schema_rights(),
-            identity: caller.kafka_identity(),
-            principal: caller.sharing_principal().cloned(),
-        }
+        stream_spec(request, self.selection(), start, requested, self.formats)
     }
 
     /// Returns a cursor that precedes all records that are written later.

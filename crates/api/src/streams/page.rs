@@ -1,17 +1,16 @@
 //! Handles `GET /api/topics/{topic}/records`.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryFutureExt;
 use sluice_api_types::pages::{RecordPage, RecordsQuery};
-use sluice_formats::{HeadersFormat, write_string};
+use sluice_formats::write_string;
 use sluice_http::routing::serve_waiting;
 use sluice_kafka::TimeRange;
 use sluice_streams::{Cursor, Page, PageSpec, Selection, Start, StreamSpec};
 
-use super::query::requested_format;
+use super::spec::{formats_of, stream_spec};
 use crate::gaps::write_gaps;
 use crate::prelude::*;
 
@@ -86,25 +85,9 @@ impl Input for ReadPage {
             (None, LogTime::Latest) => Start::End,
             (None, _) => Start::Beginning,
         };
-        let format = requested_format(
-            request,
-            [query.key_format, query.value_format],
-            query.as_text,
-        );
-        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
-        let protobuf = query.protobuf_names.with_defaults(defaults);
-        let caller = request.caller();
         let stream = StreamSpec {
-            selection,
-            start,
             offsets: partition.zip(offset).into_iter().collect(),
-            stops_at_end: true,
-            filter: Arc::new(caller.read_filter(filter, std::slice::from_ref(&topic))),
-            format: format.with(protobuf),
-            headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
-            schema_rights: request.schema_rights(),
-            identity: caller.kafka_identity(),
-            principal: caller.sharing_principal().cloned(),
+            ..stream_spec(request, selection, start, filter, formats_of!(query))
         };
         let spec = PageSpec {
             stream,

@@ -1,13 +1,12 @@
 //! Parses the request for the stream of topics.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use sluice_api_types::streams::{MAX_CURSOR_BYTES, TopicStreamQuery};
-use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::input::parse_path_topic;
 use sluice_streams::{Cursor, Selection, Start, StreamSpec};
 
+use super::spec::{formats_of, stream_spec};
 use crate::prelude::*;
 
 const _: () = assert!(Cursor::MAX_BYTES == MAX_CURSOR_BYTES);
@@ -29,8 +28,6 @@ impl Input for StreamRequest {
             fields.add_error("offsets", "can only be used with one topic");
         }
         let query = fields.parse()?;
-        let caller = request.caller();
-        let filter = Arc::new(caller.read_filter(filter, &topics));
         let selection = Selection {
             topics: topics.into_iter().collect(),
             partitions: query.partitions.map(|list| list.0),
@@ -47,24 +44,10 @@ impl Input for StreamRequest {
             (None, None, Some(LogTime::Earliest)) => Start::Beginning,
             (None, None, Some(LogTime::At(time))) => Start::Time(time),
         };
-        let format = requested_format(
-            request,
-            [query.key_format, query.value_format],
-            query.as_text,
-        );
-        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
-        let protobuf = query.protobuf_names.with_defaults(defaults);
         Ok(Self(StreamSpec {
-            selection,
-            start,
             offsets: query.offsets.map(|offsets| offsets.0).unwrap_or_default(),
             stops_at_end: query.until.is_some(),
-            filter,
-            format: format.with(protobuf),
-            headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
-            schema_rights: request.schema_rights(),
-            identity: caller.kafka_identity(),
-            principal: caller.sharing_principal().cloned(),
+            ..stream_spec(request, selection, start, filter, formats_of!(query))
         }))
     }
 
@@ -74,20 +57,6 @@ impl Input for StreamRequest {
 
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights::reading(&self.0.selection.topics, &self.0.filter)
-    }
-}
-
-/// Returns the format that the parameters `key_format`, `value_format` and `as_text` select.
-pub(crate) fn requested_format(
-    request: &RequestContext,
-    formats: [Option<ApiFormat>; 2],
-    as_text: Option<Flag>,
-) -> MessageFormat {
-    let [key, value] = formats.map(|format| Some(format?.0));
-    if as_text.is_some_and(|flag| flag.0) {
-        MessageFormat::text(key, value, request.state().kafka.has_schema_registry())
-    } else {
-        MessageFormat::new(key, value)
     }
 }
 

@@ -63,5 +63,5 @@ pub use reader::{
     Fetched, FetchedPartitions, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader,
     TailRecords, TopicLog, TopicReader, WantedOffsets,
 };
-pub use reader::{Found, LagRequest, OffsetRanges, REFUSED_DELAY, Search, TimeRange};
+pub use reader::{Found, LagRequest, OffsetRanges, REFUSED_DELAY, RecordSlice, Search, TimeRange};
 pub use sample_broker::SampleBroker;

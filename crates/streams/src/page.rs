@@ -12,25 +12,20 @@ use std::time::Duration;
 use sluice_formats::write_record;
 use sluice_kafka::member::DeletedRecords;
 use sluice_kafka::{
-    Error as KafkaError, Found, OffsetRanges, REFUSED_DELAY, Search, TailRecords, TimeRange,
-    TopicLog,
+    Error as KafkaError, Found, OffsetRanges, REFUSED_DELAY, RecordSlice, Search, TailRecords,
+    TimeRange, TopicLog,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{Offset, Partition, TopicName};
 use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use crate::buffer::{Batch, PullSize, Subscriber};
+use crate::buffer::{Buffer, PullSize, Subscriber};
+use crate::convert::STEP_BYTES;
 use crate::cursor::{Cursor, Position};
 use crate::feed::Feed;
 use crate::start::{check_offset, topic_id};
 use crate::{Error, Start, StreamSpec, TopicStreams};
-
-/// Each partition contributes, because any of them can have the earliest record.
-const PULL_SIZE: PullSize = PullSize {
-    total: u64::MAX,
-    each: 1 << 20,
-};
 
 /// How long a page waits for a refill, at most. It also leaves half of its time to its own search.
 const MAX_REFILL_TIME: Duration = Duration::from_secs(5);
@@ -125,6 +120,41 @@ struct Subscription {
     subscriber: Subscriber,
     /// The epoch of the feed in which the position was checked against the log.
     checked_epoch: u64,
+}
+
+impl Subscription {
+    /// Returns the first buffered records within these offsets; `None` if the buffer begins later.
+    /// A slice is small, because no budget counts it.
+    fn pull(&self, buffer: &mut Buffer, offsets: &OffsetRanges) -> Option<RecordSlice> {
+        let unread = offsets.values().filter(|range| !range.is_empty()).count();
+        // Each partition contributes, because any of them can have the earliest record.
+        let size = PullSize {
+            total: u64::MAX,
+            each: STEP_BYTES.div_ceil(unread.max(1) as u64),
+        };
+        let starts = offsets.iter();
+        let starts = starts.map(|(partition, range)| (*partition as usize, range.start));
+        let batch = buffer.pull(&self.subscriber, starts, size)?;
+        let records = batch.records.iter();
+        let records = records.map(|it| (it.partition as i32, Arc::clone(&it.content)));
+        Some(RecordSlice {
+            records: records.collect(),
+            ends: batch.ends,
+        })
+    }
+
+    /// Returns a further slice for a search, unless the buffer has lost these offsets meanwhile.
+    fn pull_more(&self, offsets: &OffsetRanges) -> Option<RecordSlice> {
+        let mut state = self.feed.state.lock();
+        if state.epoch != self.checked_epoch {
+            return None;
+        }
+        let slice = self.pull(&mut state.buffer, offsets);
+        // The search ignores records that have arrived since it began, so the next one must pull them.
+        state.buffer.rewind(&self.subscriber);
+        self.subscriber.wake.notify_one();
+        slice.filter(|slice| !slice.ends.is_empty())
+    }
 }
 
 impl Drop for Subscription {
@@ -224,11 +254,10 @@ impl PageReader<'_> {
             let _ = timeout(patience, refilling).await;
             pulled = self.pull(subscription)?;
         }
-        if let Some((offsets, batch)) = pulled {
-            let records = batch.records.iter();
-            let records = records.map(|it| (it.partition as i32, Arc::clone(&it.content)));
+        if let Some((offsets, first)) = pulled {
             let reader = &self.streams.0.reader;
-            let finding = reader.find_among(&self.search, &offsets, records.collect(), &batch.ends);
+            let next = |rest: &OffsetRanges| subscription.pull_more(rest);
+            let finding = reader.find_among(&self.search, &offsets, first, next);
             return Ok(Some(finding.await?));
         }
         let description = subscription.feed.describe_until(self.search.deadline);
@@ -247,7 +276,7 @@ impl PageReader<'_> {
     fn pull(
         &mut self,
         subscription: &mut Subscription,
-    ) -> Result<Option<(OffsetRanges, Batch)>, KafkaError> {
+    ) -> Result<Option<(OffsetRanges, RecordSlice)>, KafkaError> {
         let mut state = subscription.feed.state.lock();
         if let Some(failure) = &state.failure {
             return Err(failure.clone());
@@ -274,10 +303,8 @@ impl PageReader<'_> {
         subscription.checked_epoch = state.epoch;
         let count = log.offsets.len().max(position.offsets.len());
         position.offsets.resize(count, 0);
-        let starts = offsets.iter();
-        let starts = starts.map(|(partition, range)| (*partition as usize, range.start));
-        let batch = (state.buffer).pull(&subscription.subscriber, starts, PULL_SIZE);
-        Ok(batch.map(|batch| (offsets, batch)))
+        let slice = subscription.pull(&mut state.buffer, &offsets);
+        Ok(slice.map(|slice| (offsets, slice)))
     }
 
     /// Returns whether the position is within this log, and more than a page before its end.

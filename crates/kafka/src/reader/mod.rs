@@ -27,6 +27,6 @@ pub use fetch_progress::{Fetched, FetchedPartitions, WantedOffsets};
 pub use group_lag::LagRequest;
 pub use record_reader::{Followed, ReadPattern, Record, RecordReader};
 pub use response::{Found, TailRecords};
-pub use search::{REFUSED_DELAY, Search};
+pub use search::{REFUSED_DELAY, RecordSlice, Search};
 pub use selection::{OffsetRanges, TimeRange};
 pub use topic_log::{LogEvent, LogReader, TopicLog};

@@ -60,6 +60,14 @@ pub struct Search {
     pub deadline: Deadline,
 }
 
+/// The next records of some partitions that can match, in order within each partition.
+#[derive(Default)]
+pub struct RecordSlice {
+    pub records: Vec<(i32, Arc<OwnedRecord>)>,
+    /// The partitions that have moved, and their offsets after the records.
+    pub ends: Vec<(usize, i64)>,
+}
+
 impl TopicReader {
     /// Finds the earliest records within these offsets of a log, or those that it finds in 5 s. Returns
     /// `None` if the log no longer has one of the offsets. If the future is dropped, reading stops soon.
@@ -98,8 +106,8 @@ impl TopicReader {
         Err(Error::KafkaTimeout)
     }
 
-    /// Finds the earliest records within these offsets without Kafka. `records` are all that can match,
-    /// in order within each partition, up to the offsets in `ends`.
+    /// Finds the earliest records within these offsets without Kafka. If `first` has a match, the
+    /// search continues for at most 5 s with the slices that `next` returns for the remaining offsets.
     ///
     /// # Errors
     /// [`Error::LimitReached`], and those for schemas.
@@ -107,23 +115,31 @@ impl TopicReader {
         &self,
         search: &Search,
         offsets: &OffsetRanges,
-        records: Vec<(i32, Arc<OwnedRecord>)>,
-        ends: &[(usize, i64)],
+        first: RecordSlice,
+        mut next: impl FnMut(&OffsetRanges) -> Option<RecordSlice>,
     ) -> Result<Found, Error> {
         let mut decoder = Decoder::new(self, search)?;
         let mut selection = decoder.new_selection(Keep::Earliest);
         selection.begin(offsets);
-        for (partition, record) in records {
-            let Some(rank) = selection.rank(partition, &record) else {
-                continue;
-            };
-            if decoder.matches(partition, &record).await? {
-                selection.add(rank, &record);
+        let search_end = search_end(search.deadline);
+        let mut slice = Some(first);
+        while let Some(RecordSlice { records, ends }) = slice {
+            for (partition, record) in records {
+                let Some(rank) = selection.rank(partition, &record) else {
+                    continue;
+                };
+                if decoder.matches(partition, &record).await? {
+                    selection.add(rank, &record);
+                }
+                work::pause(size(&record)).await;
             }
-            work::pause(size(&record)).await;
-        }
-        for (partition, end) in ends {
-            selection.advance(*partition as i32, *end);
+            for (partition, end) in ends {
+                selection.advance(partition as i32, end);
+            }
+            if selection.is_empty() || selection.is_complete() || search_end.remaining().is_zero() {
+                break;
+            }
+            slice = next(&selection.wanted());
         }
         selection.end_early();
         let mut found = Found::new(decoder, selection);
@@ -141,7 +157,7 @@ impl TopicReader {
         offsets: OffsetRanges,
     ) -> Result<Option<Found>, Error> {
         if offsets.values().all(|range| range.is_empty()) {
-            let finding = self.find_among(search, &offsets, Vec::new(), &[]);
+            let finding = self.find_among(search, &offsets, RecordSlice::default(), |_| None);
             return finding.await.map(Some);
         }
         let mut decoder = Decoder::new(self, search)?;
@@ -178,6 +194,11 @@ impl TopicReader {
     }
 }
 
+/// Returns when a search that begins now must end, for a request with this deadline.
+fn search_end(deadline: Deadline) -> Deadline {
+    Deadline::after(MAX_SEARCH_TIME.min(deadline.remaining() / 2))
+}
+
 enum ScanError {
     /// The log has changed since it was described.
     OutOfRange,
@@ -207,7 +228,7 @@ impl Scanner {
         reader: &mut RangeReader,
         mut offsets: OffsetRanges,
     ) -> Result<(), ScanError> {
-        self.end = Some(self.search_end());
+        self.end = Some(search_end(self.read.deadline));
         loop {
             self.scan(reader, &offsets)?;
             // A scan also ends after many records that are too late.
@@ -227,7 +248,7 @@ impl Scanner {
         logs.retain(|_, log| !log.is_empty());
         let search = &self.decoder.search;
         let max_records = search.max_records.get();
-        let end = (!search.filter.is_empty()).then(|| self.search_end());
+        let end = (!search.filter.is_empty()).then(|| search_end(self.read.deadline));
         // Twice the share of a partition, so that one scan is enough if they are about equal.
         let total = (2 * max_records).max(MIN_FIRST_OFFSETS);
         let span = total.div_ceil(logs.len()).max(MIN_FIRST_SPAN);
@@ -342,13 +363,8 @@ impl Scanner {
             return BTreeMap::new();
         };
         let times = partitions.map(|number| (*number, boundary.next_time_in(*number)));
-        let wait = self.search_end().remaining() / 2;
+        let wait = search_end(self.read.deadline).remaining() / 2;
         self.log.first_offsets_at(times, wait)
-    }
-
-    /// Returns when a search that begins now must end.
-    fn search_end(&self) -> Deadline {
-        Deadline::after(MAX_SEARCH_TIME.min(self.read.deadline.remaining() / 2))
     }
 
     fn is_over(&self) -> bool {

@@ -206,10 +206,14 @@ impl<T: Task> Queue<T> {
         {
             self.waiting.push_back(job);
         }
+        self.take_arrived();
+        !self.waiting.is_empty()
+    }
+
+    fn take_arrived(&mut self) {
         while let Ok(job) = self.mailbox.try_recv() {
             self.waiting.push_back(job);
         }
-        !self.waiting.is_empty()
     }
 
     /// Answers the requests for which `decide` needs no round, and those for which nobody waits.
@@ -297,6 +301,16 @@ impl<T: Task> Queue<T> {
         for job in batch.jobs.into_iter().chain(refused).rev() {
             self.waiting.push_front(job);
         }
+    }
+
+    /// Lets a request wait again, after all others except the later ones with its id.
+    pub(super) fn put_last(&mut self, job: Job<T>) {
+        self.take_arrived();
+        let id = job.task.id();
+        self.waiting.push_front(job);
+        // The sort is stable.
+        let waiting = self.waiting.make_contiguous();
+        waiting.sort_by_cached_key(|job| job.task.id() == id);
     }
 
     /// Notes that Kafka has accepted the records of a request.

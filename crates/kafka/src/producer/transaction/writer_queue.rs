@@ -69,6 +69,7 @@ impl WriterTask {
 fn attempt(
     producer: &mut TransactionalProducer,
     tasks: &[WriterTask],
+    round_end: Instant,
     deadline: Deadline,
 ) -> Result<Vec<WriterAnswer>, Failure> {
     let commits = Vec::from_iter(tasks.iter().map(|task| task.commit(producer)));
@@ -78,9 +79,11 @@ fn attempt(
         let records = records.collect();
         writes.push(ConditionalWrite { records, commit });
     }
-    let results = match producer.run_conditionals(writes, deadline, |_, _| Ok(())) {
+    let results = producer.run_conditionals(writes, deadline, |_, _| Ok(()));
+    let may_repeat = tasks.len() == 1 && Instant::now() < round_end;
+    let results = match results {
         // One writer's partition may be unavailable. Repeating the round would use up the time of all.
-        Err(Failure::Temporary(error)) if tasks.len() > 1 => return Err(Failure::Final(error)),
+        Err(Failure::Temporary(error)) if !may_repeat => return Err(Failure::Final(error)),
         results => results?,
     };
     let mut answers = Vec::new();
@@ -163,9 +166,10 @@ impl WriterQueue {
             return;
         };
         let started_at = Instant::now();
-        let answers = match self.commit(&batch).await {
+        let round_end = started_at + ROUND_TIME;
+        let answers = match self.commit(&batch, round_end).await {
             Ok(answers) => answers,
-            Err(error) => return self.fail(batch, &error),
+            Err(error) => return self.fail(batch, &error, round_end),
         };
         let round_time = started_at.elapsed();
         let answered = answers.len();
@@ -180,22 +184,36 @@ impl WriterQueue {
         self.queue.gather(answered, round_time).await;
     }
 
-    async fn commit(&self, batch: &Batch<WriterTask>) -> Result<Vec<WriterAnswer>, Error> {
+    async fn commit(
+        &self,
+        batch: &Batch<WriterTask>,
+        round_end: Instant,
+    ) -> Result<Vec<WriterAnswer>, Error> {
         let tasks = Vec::from_iter(batch.jobs.iter().map(|job| job.task.clone()));
         let deadline = Deadline::at(batch.last_deadline());
         // The configured size stays, unless a topic is known to need a smaller one.
         let batch_bytes = self.queue.batch_bytes(batch, MAX_BATCH_BYTES);
         let batch_bytes = (batch_bytes < MAX_BATCH_BYTES).then_some(batch_bytes);
-        let work = move |producer: &mut TransactionalProducer| attempt(producer, &tasks, deadline);
+        let work = move |producer: &mut TransactionalProducer| {
+            attempt(producer, &tasks, round_end, deadline)
+        };
         (batch.run(&self.transactions, &self.id, batch_bytes, deadline, work)).await
     }
 
-    fn fail(&mut self, mut batch: Batch<WriterTask>, error: &Error) {
+    fn fail(&mut self, mut batch: Batch<WriterTask>, error: &Error, round_end: Instant) {
         self.queue.note_failure(&batch, error);
         self.max_writers = 1;
         if batch.jobs.len() == 1 || matches!(error, Error::OutcomeUnknown(_)) {
-            for job in batch.jobs {
-                job.answer(Err(error.clone()));
+            let is_temporary = matches!(error, Error::KafkaUnavailable(_) | Error::KafkaTimeout);
+            let was_cut_short = is_temporary && Instant::now() >= round_end;
+            for mut job in batch.jobs {
+                if was_cut_short && !is_too_late(&job) {
+                    // The other writers have their turn before its next attempt.
+                    job.must_run_alone = true;
+                    self.queue.put_last(job);
+                } else {
+                    job.answer(Err(error.clone()));
+                }
             }
             return;
         }

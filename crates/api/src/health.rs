@@ -42,13 +42,13 @@ operation! {
     /// Reports whether the node accepts requests.
     ///
     /// The response is 200 from when the node has joined its cluster until it begins to stop. It is
-    /// 503 `volume_nearly_full` while the volume of the registry has too little space, 503
+    /// 503 `volume_nearly_full` while the volume of the cluster's registry has too little space, 503
     /// `node_name_taken` while another running node has the same name, 503 `thread_blocked`
     /// while a thread makes no progress, 503 `volume_of_former_cluster` if the peers
     /// refuse that volume, 503 `node_excluded` while other nodes reach Kafka and this one does not, and
-    /// 503 `node_lagging` while its copy of the registry falls behind the others. It is 503 `no_quorum`
-    /// while the node reaches neither Kafka nor a majority, and after it was declared dead until it has
-    /// joined again.
+    /// 503 `node_lagging` while its copy of the cluster's registry falls behind the others. It is
+    /// 503 `no_quorum` while the node reaches neither Kafka nor a majority, and after it was
+    /// declared dead until it has joined again.
     ///
     /// `access` says whether the node has access rules, and whether it enforces them.
     ///
@@ -135,7 +135,7 @@ fn absence_problem(absence: Absence) -> Problem {
     match absence {
         Absence::Lagging => Problem::new(
             Code::NodeLagging,
-            "This node's copy of the registry does not get what the other nodes commit: check its volume, and the network from the leader to its internal port.",
+            "This node's copy of the cluster's registry does not get what the other nodes commit: check its volume, and the network from the leader to its internal port.",
         ),
         Absence::DeclaredDead => Problem::new(
             Code::NoQuorum,

@@ -25,11 +25,12 @@ section! {
             .map(|name, env| name.unwrap_or_else(|| default_name(env))),
         /// The name of the cluster. Nodes of different clusters reject each other.
         pub id: String = name().default("sluice").map(|id, _| id.into()),
-        /// Where the node stores the registry of sessions, queues and nodes. Each node needs its own.
+        /// Where the node stores the cluster's registry of sessions, queues and nodes. Each node
+        /// needs its own.
         pub data_dir: Option<PathBuf> = path("the path of a directory")
             .computed("the state directory of the service or the user", "/var/lib/sluice"),
-        /// Whether a node without `data_dir` keeps its registry only in memory. A restart then ends
-        /// all sessions, and a group whose offsets have expired counts as new.
+        /// Whether a node without `data_dir` keeps the cluster's registry only in memory. A restart
+        /// then ends all sessions, and a group whose offsets have expired counts as new.
         pub in_memory: bool = boolean().default(false),
         /// The address to listen on for other nodes.
         pub bind: Option<SocketAddr> = address().optional("0.0.0.0:7070"),
@@ -50,7 +51,7 @@ section! {
             .such_as("sluice-0:7070,sluice-1:7070")
             .optional(vec!["sluice-0.sluice:7070", "sluice-1.sluice:7070", "sluice-2.sluice:7070"])
             .or_empty(),
-        /// The secret with which nodes authenticate to each other. Of two, the node uses the first
+        /// The secret with which nodes authenticate to each other. Given two, the node uses the first
         /// and accepts both. With `[cluster.tls]` it is optional. Tickets need at least 16 bytes.
         pub secret: Vec<Secret> = secrets().alternative().or_empty(),
         /// A file with one secret per line, instead of `secret`.

@@ -42,8 +42,8 @@ section! {
         /// The load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
         pub trusted_proxies: Vec<IpNet> =
             list("IP addresses or ranges of them", network).such_as("10.0.0.0/8").default_empty(),
-        /// The addresses from which a service mesh delivers requests that it has encrypted on their
-        /// way. Kafka logins from them are accepted without TLS, whatever `X-Forwarded-Proto` says.
+        /// The addresses from which a service mesh delivers the requests that it encrypts. Kafka
+        /// logins from them are accepted without TLS, whatever `X-Forwarded-Proto` says.
         pub encrypted_networks: Vec<IpNet> =
             list("IP addresses or ranges of them", network).such_as("127.0.0.6").default_empty(),
     }

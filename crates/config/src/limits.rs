@@ -32,8 +32,8 @@ section! {
         pub stream_buffer_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
         /// The maximum size of a request that writes records.
         pub body_bytes: usize = size("1KiB"..="1GiB").default("16MiB"),
-        /// The maximum number of records in a produce request. `ingest` and version 2 of the REST
-        /// Proxy API write more in parts of this size.
+        /// The maximum number of records in a produce request. `ingest` and REST Proxy v2 split
+        /// larger requests into parts of this size.
         pub produce_records: usize = number(1..=1_000_000).default(10_000),
         /// The maximum size of a produced record: key, value and headers. Kafka has its own limit.
         pub record_bytes: usize = size("1KiB"..="512MiB").default("1MiB"),
@@ -45,8 +45,8 @@ section! {
         /// How long an [idempotency key](../guides/produce.md#retry-without-duplicates) is remembered.
         /// It must be the same on all nodes.
         pub idempotency_window: Duration = duration("1s"..="7days").default("1h"),
-        /// The memory for idempotency keys, at 64 bytes each. A node sets as much again aside for the
-        /// keys that it takes over from other nodes.
+        /// The memory for idempotency keys, at 64 bytes each. The same amount is reserved for keys
+        /// taken over from other nodes.
         pub idempotency_bytes: u64 = budget("64KiB", "1/64 of memory_bytes"),
         /// The memory for responses that are being sent. When it runs short, polls return fewer
         /// records.

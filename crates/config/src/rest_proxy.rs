@@ -30,7 +30,7 @@ section! {
         /// How long a poll waits for records if neither it nor its instance has a timeout.
         pub poll_timeout: Option<Duration> =
             duration("0s"..="5min").computed("that of the server in `replaces`", "1s"),
-        /// Whether the response to a chunked produce request of version 3 is streamed while the
+        /// Whether the response to a chunked REST Proxy v3 produce request is streamed while the
         /// request arrives. Turn it on only if every proxy in front supports full-duplex HTTP/1.1:
         /// Traefik, and Caddy without `enable_full_duplex`, drop records.
         pub full_duplex: bool = boolean().default(false),

@@ -15,11 +15,10 @@ use crate::section::{SectionParser, section};
 use crate::value::{TRAILING_LINE_BREAK, duration, ends_with_line_break, file, list, text};
 
 section! {
-    /// A registry with the API of Confluent Schema Registry. The settings must be the same on all
-    /// nodes.
+    /// A schema registry with Confluent's API. The settings must be the same on all nodes.
     ["schema_registry"]
     pub(crate) struct SchemaRegistryKeys {
-        /// Where the registry is. For Apicurio, include the path `/apis/ccompat/v7`.
+        /// The schema registry's address. For Apicurio, include the path `/apis/ccompat/v7`.
         url: Vec<Url> = urls().optional("https://registry:8081").or_empty(),
         /// The user name for basic authentication.
         username: Option<String> = username().optional("sluice"),
@@ -31,7 +30,7 @@ section! {
         token: Option<Secret> = secret().alternative(),
         /// A file with the token, instead of `token`.
         token_file: Option<PathBuf> = file().optional("/etc/sluice/registry-token"),
-        /// The CA certificates to trust for the registry, in PEM format.
+        /// The CA certificates to trust for the schema registry, in PEM format.
         ca_file: Option<PathBuf> =
             file().computed("the CAs that the system trusts", "/etc/sluice/registry-ca.pem"),
         /// How long one URL may take to respond before the next is tried.

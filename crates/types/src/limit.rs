@@ -24,8 +24,8 @@ macro_rules! limits {
 limits! {
     QueueingDelay = "queueing_delay", "a node gets more requests than it can serve, and had no time for this one";
     RequestsInProgress = "requests_in_progress", "too many connections of this port have a request in progress";
-    OpenFiles = "open_files", "this node has as many files and connections open as the system allows it, in all or for this principal";
-    Threads = "threads", "this node has as many threads as the system allows it, in all or for this principal";
+    OpenFiles = "open_files", "this node has reached the system's limit on open files and connections, in all or for this principal";
+    Threads = "threads", "this node has reached the system's limit on threads, in all or for this principal";
     MemoryBytes = "limits.memory_bytes", "this node has no memory for another Kafka client";
     LargeBodies = "large_bodies", "requests in progress leave no memory for another body of more than 32 KiB";
     ProduceBufferBytes = "limits.produce_buffer_bytes", "produce requests in progress leave no memory for this one, for example because Kafka is slow";
@@ -39,12 +39,12 @@ limits! {
     NewSessions = "new_sessions", "sessions are requested through this node faster than they can be created";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";
     QueueStateBytes = "limits.queue_bytes", "the queue has no memory for more unfinished messages";
-    SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has as many as this key and limits.memory_bytes allow";
-    SessionShare = "session_share", "the principal has as many sessions as the cluster still has room for";
+    SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has reached this limit or limits.memory_bytes";
+    SessionShare = "session_share", "the principal has used its share of sessions";
     Sessions = "sessions", "the principal has as many sessions in the cluster as its roles allow";
     StreamsPerNode = "limits.streams_per_node", "this node has too many open streams, in all or for this principal";
     StreamTopics = "limits.stream_topics", "the streams of this node read too many other topics, in all or for this principal";
-    Queues = "queues", "the cluster has as many queues as it can have, in all or for this principal";
+    Queues = "queues", "the cluster has reached its limit on queues, in all or for this principal";
     Logins = "logins", "too many new Kafka logins wait behind failed ones, from this address or in all";
     Requests = "requests", "the principal has used up its requests per second";
     Produce = "produce", "the principal has used up its bytes of produce requests per second";

@@ -8,7 +8,7 @@ use sluice_config::{Config, Env};
 
 const OF_SERVICE: &str = "STATE_DIRECTORY";
 const ADVICE: &str = "Set cluster.data_dir to a directory that the node can write. Or set \
-                      cluster.in_memory = true, and lose the registry at each restart.";
+                      cluster.in_memory = true, and lose the cluster's registry at each restart.";
 
 /// Sets `cluster.data_dir` to its default and creates that directory, unless the configuration names
 /// one or asks for none.
@@ -24,12 +24,12 @@ pub(super) fn apply_default(config: &mut Config, env: &Env) -> Result<(), String
         return Ok(());
     }
     let dir = default_dir(config, env).ok_or_else(|| {
-        format!("the registry has no directory, because HOME is not set. {ADVICE}")
+        format!("the cluster's registry has no directory, because HOME is not set. {ADVICE}")
     })?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
     created.map_err(|error| {
         let dir = dir.display();
-        format!("{dir} cannot be created for the registry: {error}. {ADVICE}")
+        format!("{dir} cannot be created for the cluster's registry: {error}. {ADVICE}")
     })?;
     config.cluster.data_dir = Some(dir);
     config.has_default_data_dir = true;

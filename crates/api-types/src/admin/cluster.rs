@@ -11,7 +11,7 @@ use crate::prelude::*;
 ]}))]
 #[schema(as = ClusterResult)]
 pub struct ClusterResponse {
-    /// The id of the cluster. `null` until the node has joined one, and always with a
+    /// The id of the cluster. `null` until the node has joined one, and always with the cluster's
     /// registry in memory.
     #[schema(required)]
     pub id: Option<String>,

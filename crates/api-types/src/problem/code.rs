@@ -100,7 +100,7 @@ codes! {
         }
         TlsRequired = "tls_required", 403, "TLS is required", Client, Refused {
             cause: "The request has a Kafka password or token, and its connection is not encrypted. The node has not used it.",
-            action: "Use HTTPS, and replace the password. If TLS ends at a proxy, add that to `http.trusted_proxies`, and have it send `X-Forwarded-Proto`. If a service mesh encrypts, set `http.encrypted_networks`.",
+            action: "Use HTTPS, and replace the password. If TLS ends at a proxy, add it to `http.trusted_proxies`, and have it send `X-Forwarded-Proto`. If a service mesh encrypts, set `http.encrypted_networks`.",
         }
         HostNotAllowed = "host_not_allowed", 403, "Host not allowed", Client, Refused {
             cause: "The port does not accept the host name in the URL, as a protection against DNS rebinding.",
@@ -160,7 +160,7 @@ codes! {
             action: "Set one on all nodes, or send the credential in a header.",
         }
         SchemaNotFound = "schema_not_found", 422, "The schema cannot be used", Client, Refused {
-            cause: "The schema that `schema` and `parameter` name is missing from the registry, has another format, is invalid, lacks the message type, is not in the subject that the topic requires, or has a rule that writers must run.",
+            cause: "The requested `schema` (see `parameter`) is missing from the schema registry, has another format, is invalid, lacks the message type, is not in the subject that the topic requires, or has a rule that writers must run.",
             action: "Register the schema, or correct `key_schema` or `value_schema`. A new version can take 10 s (`schema_registry.latest_ttl`) to be noticed.",
         }
         SchemaRefused = "schema_refused", 422, "The schema is refused", Client, Refused {
@@ -184,7 +184,7 @@ codes! {
             action: "Use the standard alphabet (RFC 4648, section 4).",
         }
         PartlyWritten = "partly_written", 422, "Some records were refused", Client, Failed {
-            cause: "`ingest` wrote some records and refused the others. `written` counts the former, and `failures` lists the first hundred of the latter.",
+            cause: "`ingest` wrote some records and refused the others. `written` counts the stored ones, and `failures` lists the first hundred refusals.",
             retry: "No. It would duplicate the written records.",
             action: "Correct the refused records, and send only those.",
         }
@@ -323,7 +323,7 @@ codes! {
             cause: "The node is dead, draining or excluded, does not respond, does not reach Kafka, or lacks the capacity for the queue. The `detail` says which. The queue has not moved.",
         }
         NodeAlone = "node_alone", 409, "The node has no cluster", Client, Refused {
-            cause: "A node that keeps its registry in memory is in no cluster, and cannot be drained.",
+            cause: "A node with the cluster's registry in memory runs alone, and cannot be drained.",
             action: "Stop it with SIGTERM.",
         }
         LastNode = "last_node", 409, "No other node accepts work", Client, Refused {
@@ -367,7 +367,7 @@ codes! {
 
     "The consumer group" {
         GroupNotFound = "group_not_found", 404, "No such group", Client, Refused {
-            cause: "The group that is to be deleted, measured or reset, or the one in a queue's `start`, does not exist or has not read the topic.",
+            cause: "The group in the request, or in a queue's `start`, does not exist or has not read the topic.",
             action: "Correct the name. To give a new group its offsets, set `create`. For its lag, name its `topics`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
@@ -432,7 +432,7 @@ codes! {
             action: "Retry, since a changed access file or password reaches the nodes at different times. If the error persists, correct `[kafka.NAME]` in that file.",
         }
         SchemaRegistryUnavailable = "schema_registry_unavailable", 503, "The schema registry is unavailable", SchemaRegistry, No, retry_after 2 {
-            cause: "The node could not load a schema from the registry. No record was written or skipped.",
+            cause: "The node could not load a schema from the schema registry. No record was written or skipped.",
             action: "Retry. The node's log has the reason.",
         }
         IssuerUnavailable = "issuer_unavailable", 503, "The token cannot be checked now", Node, No, retry_after 2 {

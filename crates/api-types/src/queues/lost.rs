@@ -7,7 +7,7 @@ use sluice_types::QueueName;
 use super::ApiQueueOrder;
 use crate::prelude::*;
 
-/// The queues that have a delivery log, but are not in the registry.
+/// The queues that have a delivery log, but are not in the cluster's registry.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[schema(example = json!({"queues": [{"queue": "emails", "topics": ["orders"], "order": "key", "paused": false, "push_url": null}], "unreadable": []}))]
 pub struct LostQueues {

@@ -14,7 +14,7 @@ operation! {
     /// Returns the cluster and its nodes.
     ///
     /// While there is no leader, the response is what this node itself knows, and may be out of
-    /// date. A node with a registry in memory reports only itself.
+    /// date. A node with the cluster's registry in memory reports only itself.
     SHOW: GET "/api/cluster" => serve_here(show),
     access: Admin(Read),
     errors: &[&[KafkaTimeout]],
@@ -100,7 +100,7 @@ fn describe_node(report: NodeReport, status: Option<&NodeStatus>) -> ClusterNode
 operation! {
     /// Moves all sessions of a node to other nodes, and gives it no new ones.
     ///
-    /// The response comes when the registry has the change. The sessions move after that;
+    /// The response comes when the cluster's registry has the change. The sessions move after that;
     /// `sessions` in `GET /api/cluster` is 0 when all have moved. Until its process is stopped, the
     /// node still serves clients, by forwarding their requests, and keeps its vote. The last node that
     /// accepts work cannot be drained. You can repeat this request.

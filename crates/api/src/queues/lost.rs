@@ -5,7 +5,8 @@ use sluice_api_types::queues::{ApiQueueOrder, LostQueue, LostQueues};
 use crate::prelude::*;
 
 operation! {
-    /// Lists the queues that have a delivery log, but are not in the registry, sorted by name.
+    /// Lists the queues that have a delivery log, but are not in the cluster's registry, sorted by
+    /// name.
     ///
     /// These are the queues to recover after all volumes were lost. Only logs with this `cluster.id`
     /// count. Each request reads them from Kafka.

@@ -9,9 +9,10 @@ use crate::prelude::*;
 operation! {
     /// Moves the queue to another node.
     ///
-    /// The response comes when the registry has the new owner. Requests wait while that node opens
-    /// the queue, and workers keep their messages. The queue stays there until the node stops, drains
-    /// or fails; other queues may move to keep the numbers even. You can repeat this request.
+    /// The response comes when the cluster's registry has the new owner. Requests wait while that
+    /// node opens the queue, and workers keep their messages. The queue stays there until the node
+    /// stops, drains or fails; other queues may move to keep the numbers even. You can repeat this
+    /// request.
     MOVE: POST "/api/queues/{queue}/move" => serve_here(move_queue),
     access: Admin(Write),
     effect: Write,

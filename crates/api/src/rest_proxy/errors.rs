@@ -123,6 +123,6 @@ pub(super) async fn v1_read(_: &RequestContext, _: Path) -> Result<Reply, Proble
 }
 
 pub(super) async fn left_out(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
-    let detail = "Sluice has the parts of version 3 that Apache Kafka has, and this path is not one of them.";
+    let detail = "Sluice has the parts of REST Proxy v3 that Apache Kafka has, and this path is not one of them.";
     Err(Problem::new(Code::RouteNotFound, detail).numbered(501))
 }

@@ -132,11 +132,11 @@ pub(super) fn writes() -> Vec<Case> {
             .token()
             .few(),
         write("write: one call, single records", Write::OneCall).few(),
-        write("write: version 2", Write::Version2),
-        write("write: version 2, Avro", Write::Version2)
+        write("write: REST Proxy v2", Write::Version2),
+        write("write: REST Proxy v2, Avro", Write::Version2)
             .format(Format::Avro)
             .reduced(),
-        write("write: version 3", Write::Version3).reduced(),
+        write("write: REST Proxy v3", Write::Version3).reduced(),
         write("write: ingest", Write::Ingest),
         write("write: transactions", Write::Transaction).reduced(),
         library("write: Python", Python, Call::Produce),
@@ -166,9 +166,9 @@ pub(super) fn reads() -> Vec<Case> {
         read("read: pages", Read::Pages).reduced(),
         read("read: one call", Read::OneCall).reduced(),
         read("read: one call, newest", Read::Newest).few(),
-        read("read: version 2", Read::Version2),
-        read("read: version 2, commits", Read::Version2AndCommit),
-        read("read: version 2, Avro", Read::Version2)
+        read("read: REST Proxy v2", Read::Version2),
+        read("read: REST Proxy v2, commits", Read::Version2AndCommit),
+        read("read: REST Proxy v2, Avro", Read::Version2)
             .format(Format::Avro)
             .reduced(),
         read("read: stream", Read::Stream),

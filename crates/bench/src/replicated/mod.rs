@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// Another build of the program, with which this one is compared
     #[arg(long)]
     base: Option<PathBuf>,
-    /// A server of version 2 of Confluent's REST Proxy API, as http://HOST:PORT. It is measured in
+    /// A server of Confluent's REST Proxy v2, as http://HOST:PORT. It is measured in
     /// `writes` and `latency`, and must use the Kafka at --kafka-port
     #[arg(long, requires = "kafka_port")]
     url: Option<String>,

@@ -81,7 +81,7 @@ enum Command {
     Purge(ConfirmedArgs),
     /// Deletes a queue with its progress and delayed messages. Its topics stay
     Delete(ConfirmedArgs),
-    /// Lists the queues that have a delivery log but are not in the registry, as after the loss of all volumes
+    /// Lists the queues that have a delivery log but are not in the cluster's registry, as after the loss of all volumes
     Lost,
     /// Brings a lost queue back, with the progress and the settings in its delivery log
     Recover(ConfirmedArgs),

@@ -43,7 +43,7 @@ reference: ### generate docs/reference from the code
 	UPDATE_EXPECT=1 $(CARGO) test --workspace --locked --lib docs_page
 
 test: ### run the tests (Java 25, Maven 3.10)
-	$(CARGO) test --workspace --locked $(ARGS)
+	$(CARGO) test --workspace --locked
 
 test-costs: ## list the ten integration tests that have used the most CPU time in the last run
 	@LC_ALL=C sort -rn $(or $(CARGO_TARGET_DIR),target)/test-runs/all.costs | sed -n 1,10p

@@ -23,7 +23,7 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{ApiClient, Event, EventReader, TestNode};
+use sluice_tests::{ApiClient, Event, EventReader};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -81,8 +81,8 @@ fn number(partition: i32, number: i64) -> TestRecord {
     TestRecord::value(number.to_string()).partition(partition)
 }
 
-async fn metric(node: &TestNode, name: &str) -> u64 {
-    let metrics = node.admin().call(Method::GET, "/metrics", ()).await;
+async fn metric(admin: &ApiClient, name: &str) -> u64 {
+    let metrics = admin.call(Method::GET, "/metrics", ()).await;
     let metrics = metrics.expect(200).text;
     let mut values = metrics.lines().filter_map(|line| line.strip_prefix(name));
     values

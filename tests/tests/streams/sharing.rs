@@ -30,17 +30,20 @@ async fn a_record_is_fetched_once_and_encoded_once_for_each_format() {
     }
     topic.produce((10..30).map(|n| number(0, n))).await;
     join_all(streams.iter_mut().map(|stream| values(stream, 20))).await;
-    assert_eq!(metric(&node, CATCH_UP).await, 10);
-    assert_eq!(metric(&node, SHARED).await, 20);
+    assert_eq!(metric(&node.admin(), CATCH_UP).await, 10);
+    assert_eq!(metric(&node.admin(), SHARED).await, 20);
     assert_eq!(
-        metric(&node, "sluice_stream_encoded_records_total").await,
+        metric(&node.admin(), "sluice_stream_encoded_records_total").await,
         60
     );
-    assert_eq!(metric(&node, "sluice_stream_records_total").await, 1200);
+    assert_eq!(
+        metric(&node.admin(), "sluice_stream_records_total").await,
+        1200
+    );
 
     drop(streams);
     eventually(DEADLINE, "the reader is closed", async || {
-        metric(&node, "sluice_stream_topics").await == 0
+        metric(&node.admin(), "sluice_stream_topics").await == 0
     })
     .await;
 }
@@ -70,7 +73,7 @@ async fn silent_clients_hold_no_reader_and_large_records_pass_a_small_buffer() {
         assert_eq!(record["value"].as_str().unwrap().len(), 900_000);
     }
     eventually(DEADLINE, "the silent clients are cut off", async || {
-        metric(&node, "sluice_streams_open").await == 1
+        metric(&node.admin(), "sluice_streams_open").await == 1
     })
     .await;
 }

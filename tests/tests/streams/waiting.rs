@@ -1,18 +1,18 @@
 //! Tests pages with `timeout_ms`.
 
 use futures::future::join_all;
-use sluice_tests::{AccessFile, TestKafka, TestNode, TestTopic, eventually};
+use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, TestTopic, eventually};
 
 use super::pages::{get, numbers, page};
 use super::{DEADLINE, metric, number};
 
 const WAIT: &str = "timeout_ms=50000";
 
-async fn wait_until_waiting(node: &TestNode, count: u64) {
+async fn wait_until_waiting(admin: &ApiClient, count: u64) {
     eventually(
         DEADLINE,
         "the number of waiting pages is right",
-        async || metric(node, "sluice_streams_open").await == count,
+        async || metric(admin, "sluice_streams_open").await == count,
     )
     .await;
 }
@@ -54,8 +54,9 @@ async fn a_waiting_page_returns_the_first_matching_record_after_any_cursor() {
 
 #[tokio::test]
 async fn a_waiting_page_counts_as_a_stream_and_ends_with_its_client_its_right_or_its_node() {
-    let rules =
-        |topics: &str| format!("[role.alice]\nread = ['{topics}']\n[role.bob]\nread = ['*']\n");
+    let rules = |topics: &str| {
+        format!("[role.alice]\nread = ['{topics}']\n[role.bob]\nread = ['*']\nadmin = 'metrics'\n")
+    };
     let access = AccessFile::create(&["alice", "bob"], &rules("*")).unwrap();
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.env("SLUICE_LIMITS__STREAMS_PER_NODE", 2);
@@ -63,26 +64,27 @@ async fn a_waiting_page_counts_as_a_stream_and_ends_with_its_client_its_right_or
     let topic = TestTopic::create(1).await;
     let anonymous = node.client();
     let [alice, bob] = ["alice", "bob"].map(|name| access.client(name, &anonymous));
+    let admin = access.client("bob", &node.admin());
     let name = topic.name();
 
     tokio::select! {
         result = get(&alice, name, WAIT) => panic!("it must wait: {:?}", result.status()),
         () = async {
-            wait_until_waiting(&node, 1).await;
+            wait_until_waiting(&admin, 1).await;
             get(&alice, name, WAIT).await.expect_problem(429, "too_many_streams");
         } => {}
     }
-    wait_until_waiting(&node, 0).await;
+    wait_until_waiting(&admin, 0).await;
 
     let (refused, ()) = tokio::join!(get(&alice, name, WAIT), async {
-        wait_until_waiting(&node, 1).await;
+        wait_until_waiting(&admin, 1).await;
         access.replace_rules(&rules("another")).unwrap();
     });
     refused.expect_problem(403, "access_denied");
 
     let query = "timeout_ms=300000&from=latest";
     let (ended, ()) = tokio::join!(get(&bob, name, query), async {
-        wait_until_waiting(&node, 1).await;
+        wait_until_waiting(&admin, 1).await;
         node.sigterm();
     });
     let ended = ended.expect(200);

@@ -41,7 +41,9 @@ async fn a_queue_is_changed_only_as_it_was_read() {
         _ => (second, first),
     };
     let created = created.expect(200);
-    refused.expect_problem(412, "precondition_failed");
+    let refused = refused.expect_problem(412, "precondition_failed");
+    let detail = refused.str_field("detail");
+    assert!(detail.contains("already exists"), "{detail}");
     let shown = queue.describe().await.expect(200);
     assert_eq!(shown["max_deliveries"], created["max_deliveries"]);
     assert_eq!(shown.header("etag"), Some(created.str_field("etag")));

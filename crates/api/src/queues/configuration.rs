@@ -211,7 +211,8 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     let holds = |current| revision::holds(&precondition, current);
     let (known, previous) = queues
         .put(name, &spec, mode, holds, request.caller(), deadline)
-        .await?;
+        .await
+        .map_err(|error| revision::put_problem(error, &precondition))?;
     match previous {
         None => note_creation(request, name, known.revision, &known.spec),
         Some(spec) if spec != known.spec => {

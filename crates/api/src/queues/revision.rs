@@ -25,8 +25,20 @@ pub(super) fn check(
     if holds(precondition, revision) {
         Ok(())
     } else if revision.is_some() && precondition.only_creates() {
-        Err(precondition_failed("This queue already exists."))
+        Err(already_exists())
     } else {
         Err(queues::Error::PreconditionFailed.into())
     }
+}
+
+/// Describes the error of a `PUT` that has passed [`check`]. Another request may have created the queue since.
+pub(super) fn put_problem(error: queues::Error, precondition: &Precondition) -> Problem {
+    match error {
+        queues::Error::PreconditionFailed if precondition.only_creates() => already_exists(),
+        other => other.into(),
+    }
+}
+
+fn already_exists() -> Problem {
+    precondition_failed("This queue already exists.")
 }

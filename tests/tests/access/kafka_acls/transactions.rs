@@ -50,12 +50,29 @@ async fn each_missing_acl_is_named() {
 
     let numbered = json!({"writer": "w", "sequence": 1, "records": [{"topic": topic, "value": 2}]});
     let writers = Resource::Topic("__sluice-writers");
-    for (user, operation, resource) in [
-        ("bob", Read, writers),
-        ("alice", Create, writers),
-        ("bob", Read, Resource::GroupsWithPrefix(&prefix)),
+    let groups = format!("{prefix}:writer:");
+    let on_topic = "on the topic __sluice-writers";
+    for (user, operation, resource, missing) in [
+        (
+            "bob",
+            Read,
+            writers,
+            format!("bob lacks the ACL Read {on_topic}"),
+        ),
+        (
+            "alice",
+            Create,
+            writers,
+            format!("alice lacks the ACL Create {on_topic}"),
+        ),
+        (
+            "bob",
+            Read,
+            Resource::GroupsWithPrefix(&groups),
+            format!("Read on groups with the prefix {groups}"),
+        ),
     ] {
-        expect_missing(&numbered, "__sluice-writers").await;
+        expect_missing(&numbered, &missing).await;
         allow(user, operation, resource).await;
     }
     transaction(&client, numbered).await.expect(200);

@@ -26,7 +26,7 @@ use super::transactions::{
 use super::writer_queue::{WriterAnswer, WriterTask};
 use super::{Commits, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::{Denial, Error};
+use crate::{AclOperation, Denial, Error, NeededAcl};
 
 /// The number of transactional ids that the writers of a principal share.
 const IDS_PER_PRINCIPAL: u32 = 16;
@@ -110,12 +110,11 @@ pub(super) fn writers_partition() -> TopicPartition {
     }
 }
 
-fn explain_denial(error: Error) -> Error {
+fn explain_denial(error: Error, prefix: &str) -> Error {
     match error {
         Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
-            "{reason}; for writers and idempotency keys, its Kafka user needs the ACL Read on the \
-             topic {} and on groups with the prefix kafka.transaction_prefix. The topic must exist, \
-             or the node's own user needs the ACL Create on it",
+            "{reason}; for writers and idempotency keys, the user that writes the records needs \
+             the ACL Read on groups with the prefix {prefix}{GROUP_INFIX} and on the topic {}",
             writers_topic()
         ))),
         error => error,
@@ -196,8 +195,7 @@ impl Transactions {
         deadline: Deadline,
         running: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let creating = self.create_writers_topic(account, deadline);
-        creating.await.map_err(explain_denial)?;
+        self.create_writers_topic(account, deadline).await?;
         let recreating = async {
             loop {
                 sleep(TOPIC_CHECK_INTERVAL).await;
@@ -213,7 +211,7 @@ impl Transactions {
             }
         };
         tokio::select! {
-            result = running => result.map_err(explain_denial),
+            result = running => result.map_err(|error| explain_denial(error, self.prefix())),
             never = recreating => never,
         }
     }
@@ -231,6 +229,11 @@ impl Transactions {
                     return Err(Error::KafkaTimeout);
                 }
                 Err(Error::TopicNotFound(_)) => {}
+                // The cache names `Write`, but committing an offset needs `Read`.
+                Err(Error::AccessDenied(Denial::MissingAcl { user, .. })) => {
+                    let acl = NeededAcl::topic(AclOperation::Read, &topic);
+                    return Err(Error::AccessDenied(Denial::MissingAcl { user, acl }));
+                }
                 found => return found.map(drop),
             }
             let cluster = self.shared().kafka.accounts.own().cluster();

@@ -133,6 +133,9 @@ impl ClusterQueues {
             .with_retries(deadline.into(), || storage.stored_spec(&cluster))
             .await?;
         if let Some(spec) = &stored {
+            // This check comes first, because it names no topic that is hidden from the caller.
+            self.authorize(name, spec, QueueAccess::Manage, caller, deadline)
+                .await?;
             self.authorize_configuration(name, spec, caller, deadline)
                 .await?;
         }

@@ -137,7 +137,14 @@ impl ClusterQueues {
             return Ok(check.is_allowed);
         }
         let admin = self.admin_for(caller, deadline);
-        let refused = refusal(admin.as_ref(), name, &known.spec, AclOperation::Describe).await?;
+        let refused = refusal(
+            admin.as_ref(),
+            name,
+            &known.spec,
+            AclOperation::Describe,
+            Topics::Stored,
+        )
+        .await?;
         let check = ViewCheck {
             is_allowed: refused.is_none(),
             at: Instant::now(),
@@ -167,7 +174,14 @@ impl ClusterQueues {
             return Ok(false);
         }
         let admin = self.admin_for(caller, deadline);
-        let refused = refusal(admin.as_ref(), name, &spec, AclOperation::Read).await?;
+        let refused = refusal(
+            admin.as_ref(),
+            name,
+            &spec,
+            AclOperation::Read,
+            Topics::Stored,
+        )
+        .await?;
         Ok(refused.is_none())
     }
 
@@ -201,7 +215,7 @@ impl ClusterQueues {
         let Some(admin) = self.admin_for(caller, deadline) else {
             return Ok(());
         };
-        match refusal(Some(&admin), name, spec, operation).await? {
+        match refusal(Some(&admin), name, spec, operation, Topics::Stored).await? {
             Some(acl) => Err(admin.missing_acl(acl).await.into()),
             None => Ok(()),
         }
@@ -258,6 +272,7 @@ impl ClusterQueues {
     }
 
     /// Checks that the access rules and Kafka allow the caller to give a queue this configuration.
+    /// A refusal can name its topics, so the caller must know them.
     pub(super) async fn authorize_configuration(
         &self,
         name: &QueueName,
@@ -270,11 +285,19 @@ impl ClusterQueues {
         if spec.push.is_some() {
             caller.check(&push_rights(name, &spec.topics))?;
         }
-        self.authorize(name, spec, QueueAccess::Manage, caller, deadline)
-            .await?;
         let Some(admin) = self.admin_for(caller, deadline) else {
             return Ok(());
         };
+        let refused = refusal(
+            Some(&admin),
+            name,
+            spec,
+            AclOperation::Read,
+            Topics::Requested,
+        );
+        if let Some(acl) = refused.await? {
+            return Err(admin.missing_acl(acl).await.into());
+        }
         let acls = admin.topic_acls(&[dead_letter_topic]).await?[0];
         if !acls.allows(AclOperation::Write) {
             let acl = NeededAcl::topic(AclOperation::Write, dead_letter_topic);
@@ -296,13 +319,22 @@ impl ClusterQueues {
     }
 }
 
+/// Where the topics of a configuration come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Topics {
+    Requested,
+    /// The caller may not know their names.
+    Stored,
+}
+
 /// Returns the ACL that a Kafka user lacks, if it needs `Describe` or `Read` on the queue's group and
-/// topics. No text names a topic that the user may not describe: the request need not have named it.
+/// topics. No text names a stored topic that the user may not describe.
 async fn refusal(
     admin: Option<&Admin<'_>>,
     name: &QueueName,
     spec: &QueueSpec,
     operation: AclOperation,
+    origin: Topics,
 ) -> Result<Option<NeededAcl>, KafkaError> {
     let Some(admin) = admin else {
         return Ok(None);
@@ -321,7 +353,7 @@ async fn refusal(
         .zip(topics)
         .find(|it| !it.0.allows(operation));
     Ok(refused.map(|(acls, topic)| {
-        if acls.allows(AclOperation::Describe) {
+        if origin == Topics::Requested || acls.allows(AclOperation::Describe) {
             NeededAcl::topic(operation, topic)
         } else {
             NeededAcl::new(operation, NeededResource::TopicOfQueue(name.clone()))

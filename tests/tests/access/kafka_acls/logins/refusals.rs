@@ -72,6 +72,7 @@ async fn a_refusal_names_the_user_the_operation_and_the_resource() {
     allow(&user, &[Read], Resource::Group(&group)).await;
     let previewed = client.call(Method::GET, &preview, ()).await;
     expect_missing(previewed, &user, &on_topic("Read"));
+    expect_missing(of_user.configure(json!({})).await, &user, &on_topic("Read"));
     expect_missing(
         client.subscribe(&subscription).await,
         &user,

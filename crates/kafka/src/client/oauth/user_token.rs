@@ -18,6 +18,9 @@ const TOKEN_END: &str = "sluice.user.token.end";
 /// Makes a client log in with this token, whatever mechanism the node itself uses.
 pub(in crate::client) fn set_user_token(client: &mut ClientConfig, token: &str, end: Timestamp) {
     client.remove("sasl.mechanism");
+    // librdkafka would warn about the node's own user for each client.
+    client.remove("sasl.username");
+    client.remove("sasl.password");
     client.set("sasl.mechanisms", "OAUTHBEARER");
     client.set(TOKEN, token);
     client.set(TOKEN_END, end.as_millis().to_string());

@@ -101,7 +101,7 @@ function DeletionForm({ topic, label, question, path, done }) {
     <${Dialog} danger label=${label} question=${question} method="DELETE" path=${withQuery(path, { force: values.force })}
       precondition=${unchanged(topic)} done=${done} isIncomplete=${values.name !== topic.topic || !(data || error)}>
       <${UnreadRecords} readers=${data?.readers} failure=${error} />
-      <label>Type its name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
+      <label>Type the topic's name to confirm<input ...${field('name')} autocomplete="off" autofocus /></label>
       <label class="inline"><input ...${checkbox('force')} />Force the deletion, even if a queue uses the topic</label>
     <//>`;
 }

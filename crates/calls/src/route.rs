@@ -29,6 +29,9 @@
 //!   none in time                  Unknown     a lasting effect: `outcome_unknown`
 //!                                             otherwise as if there were no owner
 //! ```
+//! A node that is only preferred responds with `owner_unavailable` or `outcome_unknown` when Kafka has
+//! fenced it. It is not avoided then: if it is still preferred, any other node would fence it again.
+//!
 //! Another attempt is safe, because a repetition has the same result: a poll removes nothing that
 //! was not delivered, a repeated commit or seek changes nothing more, and a subscribe has its id
 //! from the first attempt on.
@@ -37,17 +40,21 @@
 mod tests;
 
 use std::pin::pin;
+use std::time::Duration;
 
 use sluice_cluster::Located;
 use sluice_cluster::sessions::{Owner, Ownership, ServedBy, SessionHost, SessionLeft};
 use sluice_types::NodeName;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::peer::{Attempt, Forward, PeerError, PeerResponse};
 use crate::problem::{
     Applied, Code, Problem, Relocation, outcome_unknown, owner_unavailable, timed_out,
 };
 use crate::{Addressed, Call, Effect, Here, NodeOf, OwnerCall, Recipient};
+
+/// The pause before a call is routed again after its preferred node was fenced.
+const REROUTING_DELAY: Duration = Duration::from_millis(20);
 
 /// Serves a call on the node that has its recipient. Only the feature `test-util` exports it, for the
 /// simulation of a cluster, whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use
@@ -126,6 +133,11 @@ pub async fn route<C: OwnerCall>(
                     continue;
                 }
                 Some(Relocation::QueueClosed) => Err(outcome_unknown()),
+                None if problem.code == Code::OwnerUnavailable
+                    && wait_to_route_again::<C::To>(call).await =>
+                {
+                    continue;
+                }
                 Some(Relocation::Misdirected(_)) | None => Err(problem),
             },
         };
@@ -163,6 +175,14 @@ async fn forward<C: OwnerCall>(
         peers.forward(call, addressed, attempt).await
     };
     let may_be_applied = match responded {
+        Ok(PeerResponse::Served(Err(error)))
+            if matches!(error.code, Code::OwnerUnavailable | Code::OutcomeUnknown)
+                && effect != Effect::WriteOnce
+                && wait_to_route_again::<C::To>(call).await =>
+        {
+            call.routed.may_be_applied |= error.code == Code::OutcomeUnknown;
+            return None;
+        }
         // The owner may be cut off while this node is not. Then the next owner decides.
         Ok(PeerResponse::Served(Err(error)))
             if effect.allows_another_attempt(error.code.applied())
@@ -216,6 +236,16 @@ async fn forward<C: OwnerCall>(
     call.routed.may_be_applied |= may_be_applied;
     call.routed.avoid(owner.node);
     None
+}
+
+/// Pauses and returns `true` if this is the entry node of a call that any node can serve, and time is left.
+async fn wait_to_route_again<R: Recipient>(call: &Call<'_>) -> bool {
+    let at = Instant::now() + REROUTING_DELAY;
+    if !R::ANY_NODE_CAN_SERVE || call.routed.is_forwarded() || at >= call.times.remote_deadline {
+        return false;
+    }
+    sleep_until(at).await;
+    true
 }
 
 /// Returns the error for an owner that is alive, but cannot be reached. No other owner will follow.

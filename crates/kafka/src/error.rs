@@ -7,7 +7,8 @@ use crate::{Denial, Feature, RecordError};
 /// Why a Kafka client did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Another member has taken the place of this one, or its permission to commit has ended.
+    /// Another member has taken the place of this one, or its permission to commit has ended. For a
+    /// writer or an idempotency key: another node may have taken its id, and nothing was written.
     #[error("the group member is fenced")]
     Fenced,
     #[error("the node is shutting down")]

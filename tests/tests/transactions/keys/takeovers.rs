@@ -65,6 +65,30 @@ async fn a_key_counts_only_if_the_old_owner_has_committed_it() {
 }
 
 #[tokio::test]
+async fn the_requests_of_a_fenced_node_are_routed_again_and_written_once() {
+    let topic = TestTopic::create(1).await;
+    let name = topic.name();
+    let proxy = RewritingProxy::start(topic.kafka().bootstrap()).unwrap();
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.start().await;
+    let old = node.client();
+    write(&old, name, 0).await.expect(200);
+
+    let offsets = proxy.hold_request(ApiKey::AddOffsetsToTxn, "");
+    let (fenced, waiting) = tokio::join!(write(&old, name, 1), async {
+        offsets.wait_until_held().await;
+        let (waiting, ()) = tokio::join!(write(&old, name, 2), async {
+            write(topic.client(), name, 1).await.expect(200);
+            offsets.deliver().await;
+        });
+        waiting
+    });
+    assert!(is_replayed(&fenced.expect(200)));
+    assert!(!is_replayed(&waiting.expect(200)));
+    expect_values(topic.kafka(), name, &["0", "1", "2"]).await;
+}
+
+#[tokio::test]
 async fn the_last_key_of_a_stopped_node_outlasts_the_offsets_of_its_group() {
     let topic = TestTopic::create(1).await;
     let kafka = topic.kafka();

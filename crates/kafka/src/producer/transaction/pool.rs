@@ -42,6 +42,9 @@ pub enum TransactionalId {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ProducerSettings {
     pub(super) id: TransactionalId,
+    /// Whether other nodes use the id too. A fenced producer is then not replaced, and its transaction
+    /// fails with [`Error::Fenced`]. Otherwise two nodes would abort each other's attempts.
+    pub(super) is_id_shared: bool,
     pub(super) login: AccountLogin,
     pub(super) compression: Compression,
     /// The `batch.size`, if it is not the configured one.
@@ -141,6 +144,7 @@ impl ProducerPool {
     ) -> Result<ConditionalResult, Error> {
         let settings = ProducerSettings {
             id,
+            is_id_shared: false,
             login: AccountLogin::default(),
             compression: Compression::None,
             batch_bytes: None,
@@ -176,7 +180,9 @@ impl ProducerPool {
                 Err(Failure::Final(error) | Failure::Batch(error) | Failure::Unknown(error)) => {
                     return Err(error);
                 }
-                Err(Failure::Temporary(error)) => last_error = error,
+                Err(Failure::Fenced(error @ Error::OutcomeUnknown(_))) => return Err(error),
+                Err(Failure::Fenced(_)) if settings.is_id_shared => return Err(Error::Fenced),
+                Err(Failure::Temporary(error) | Failure::Fenced(error)) => last_error = error,
             }
             failures += 1;
             let delay = BACKOFF.delay(failures);
@@ -307,7 +313,11 @@ impl Lease {
             Ok(Ok(result)) => result.map(|(value, _)| value),
             Ok(Err(_)) | Err(_) => Err(interrupted()),
         };
+        let has_lost_id = settings.is_id_shared && matches!(result, Err(Failure::Fenced(_)));
         drop(reply.send(result));
+        if has_lost_id {
+            return;
+        }
         settings.is_unbatched = false;
         if let Ok(producer) = self.open(&settings, Deadline::after(STEP_TIMEOUT)).await {
             self.slot.producer = Some((settings, producer));
@@ -338,7 +348,8 @@ impl Failure {
         let (Self::Final(error)
         | Self::Temporary(error)
         | Self::Batch(error)
-        | Self::Unknown(error)) = self;
+        | Self::Unknown(error)
+        | Self::Fenced(error)) = self;
         error
     }
 }

@@ -117,6 +117,9 @@ pub(super) enum Failure {
     Batch(Error),
     /// Kafka did not confirm the commit.
     Unknown(Error),
+    /// Another producer has the id, or the transaction has timed out. Kafka has ended it in both
+    /// cases. It may be committed only if the error is [`Error::OutcomeUnknown`].
+    Fenced(Error),
 }
 
 impl From<Error> for Failure {
@@ -263,14 +266,19 @@ impl TransactionalProducer {
         if deadline.remaining().is_zero() {
             return Err(Failure::Temporary(Error::KafkaTimeout));
         }
-        match client.commit_transaction(deadline.remaining()) {
-            Ok(()) => Ok(()),
+        let committed = client.commit_transaction(deadline.remaining());
+        committed.map_err(|error| {
+            let code = cause(error).0;
             // Even a producer that is fenced now may have committed.
-            Err(error) => Err(Failure::Unknown(Error::OutcomeUnknown(format!(
-                "Kafka did not confirm the transaction, which is either complete or has no effect: {}",
-                cause(error).0
-            )))),
-        }
+            let error = Error::OutcomeUnknown(format!(
+                "Kafka did not confirm the transaction, which is either complete or has no effect: {code}"
+            ));
+            if is_fenced(code) {
+                Failure::Fenced(error)
+            } else {
+                Failure::Unknown(error)
+            }
+        })
     }
 
     /// Puts records into the producer's queue, up to the first one that it refuses.
@@ -340,9 +348,23 @@ impl TransactionalProducer {
                 Error::Rebalancing
             }
             Code::FencedInstanceId => Error::Fenced,
-            _ => return Failure::Temporary(Error::KafkaUnavailable(format!("{code}: {reason}"))),
+            _ => {
+                let error = Error::KafkaUnavailable(format!("{code}: {reason}"));
+                return if is_fenced(code) {
+                    Failure::Fenced(error)
+                } else {
+                    Failure::Temporary(error)
+                };
+            }
         })
     }
+}
+
+fn is_fenced(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch
+    )
 }
 
 pub(super) fn step_deadline(deadline: Deadline) -> Deadline {

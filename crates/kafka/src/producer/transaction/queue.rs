@@ -150,6 +150,7 @@ impl<T: Task> Batch<T> {
         let account = &first.requester.account;
         let settings = ProducerSettings {
             id: TransactionalId::Fixed(id.to_owned()),
+            is_id_shared: true,
             login: account.login(),
             compression: first.contents.compression,
             batch_bytes,
@@ -318,8 +319,13 @@ impl<T: Task> Queue<T> {
         self.topics.note_accepted(&job.contents);
     }
 
-    /// Forgets what the failure of a batch has shown to be outdated.
+    /// Forgets what the failure of a batch has shown to be outdated. If another node may have taken
+    /// the id, the waiting requests must not take it back, so their entry nodes route them again.
     pub(super) fn note_failure(&mut self, batch: &Batch<T>, error: &Error) {
+        if matches!(error, Error::Fenced | Error::OutcomeUnknown(_)) {
+            self.take_arrived();
+            self.answer_early(|_| Some(Err(Error::Fenced)));
+        }
         let Error::RecordRefused { topic, error, .. } = error else {
             return;
         };

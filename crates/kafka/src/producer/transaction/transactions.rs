@@ -413,6 +413,7 @@ impl PreparedTransaction {
     ) -> Result<T, Error> {
         let settings = ProducerSettings {
             id,
+            is_id_shared: false,
             login: self.account.login(),
             compression: self.compression,
             batch_bytes: None,

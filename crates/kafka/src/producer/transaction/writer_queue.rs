@@ -203,7 +203,7 @@ impl WriterQueue {
     fn fail(&mut self, mut batch: Batch<WriterTask>, error: &Error, round_end: Instant) {
         self.queue.note_failure(&batch, error);
         self.max_writers = 1;
-        if batch.jobs.len() == 1 || matches!(error, Error::OutcomeUnknown(_)) {
+        if batch.jobs.len() == 1 || matches!(error, Error::Fenced | Error::OutcomeUnknown(_)) {
             let is_temporary = matches!(error, Error::KafkaUnavailable(_) | Error::KafkaTimeout);
             let was_cut_short = is_temporary && Instant::now() >= round_end;
             for mut job in batch.jobs {

@@ -13,7 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
-use super::producer::{Failure, STEP_TIMEOUT, TransactionRecord, TransactionalProducer};
+use super::producer::{
+    Failure, STEP_TIMEOUT, TransactionRecord, TransactionalProducer, step_deadline,
+};
 use super::{ConditionalCommit, ConditionalResult};
 use crate::client::{AccountLogin, Closer, admit_client};
 use crate::{Compression, Error, ProducerConfig};
@@ -64,7 +66,7 @@ pub struct ProducerPool {
     on_open: OnOpen,
 }
 
-/// A callback that gets the slot and the id before a producer is created.
+/// A callback that gets the slot and the id of a new producer, before its first transaction.
 type OnOpen = Box<dyn Fn(usize, &str) + Send + Sync>;
 
 struct Slot {
@@ -245,7 +247,6 @@ impl ProducerPool {
             TransactionalId::Numbered(start) => format!("{start}{slot}"),
             TransactionalId::Fixed(id) => id.clone(),
         };
-        (self.on_open)(slot, &id);
         let mut config = self.config.clone();
         settings.login.apply(&mut config)?;
         config.set("compression.codec", settings.compression.as_str());
@@ -255,7 +256,10 @@ impl ProducerPool {
         if settings.is_unbatched {
             config.set("batch.num.messages", "1");
         }
-        TransactionalProducer::open(config, id, self.closer.clone(), deadline)
+        let step = step_deadline(deadline);
+        let producer = TransactionalProducer::open(config, id.clone(), self.closer.clone(), step)?;
+        (self.on_open)(slot, &id);
+        Ok(producer)
     }
 
     /// Ends the open transaction of another node's producer, and fences that producer.
@@ -271,7 +275,11 @@ impl ProducerPool {
         let closer = self.closer.clone();
         login.apply(&mut config)?;
         let open = move || TransactionalProducer::open(config, id, closer, deadline).map(drop);
-        self.blocking.run(open).await?.map_err(Failure::into_error)
+        match self.blocking.run(open).await? {
+            // Its advice on the brokers' settings is wrong here: Kafka has accepted this id before.
+            Err(Failure::Temporary(Error::TransactionsUnavailable(_))) => Err(Error::KafkaTimeout),
+            result => result.map_err(Failure::into_error),
+        }
     }
 }
 

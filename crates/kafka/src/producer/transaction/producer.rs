@@ -167,8 +167,7 @@ impl TransactionalProducer {
             known_until: KnownUntil::now(),
             known_commits: HashMap::new(),
         };
-        let wait = deadline.remaining().min(STEP_TIMEOUT);
-        let initialized = producer.client.init_transactions(wait);
+        let initialized = producer.client.init_transactions(deadline.remaining());
         Feature::Transactions.require(producer.client.client())?;
         match initialized.map_err(cause) {
             Ok(()) => Ok(producer),

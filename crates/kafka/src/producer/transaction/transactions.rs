@@ -263,7 +263,7 @@ impl Transactions {
     }
 
     /// Returns the transactional ids with which this node may have an open transaction. An id is
-    /// added before it is used.
+    /// added when Kafka has accepted it, before its first transaction.
     pub fn used_ids(&self) -> watch::Receiver<UsedIds> {
         self.0.used_ids.subscribe()
     }

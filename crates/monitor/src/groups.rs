@@ -467,8 +467,12 @@ impl Monitor {
         }
         of_logins.retain(|id, _| self.lag_denials.lock().get(id).is_none());
         let admin = self.admin(KafkaIdentity::NODE);
+        let sessions = self.sessions_of_logins();
+        let has_login = |id: &GroupId| sessions.contains_key(id);
         // After an error, the groups are measured like all others.
-        find_unlisted(&admin, of_logins).await.unwrap_or_default()
+        find_unlisted(&admin, of_logins, has_login)
+            .await
+            .unwrap_or_default()
     }
 
     /// Measures each of these groups as the Kafka user of its reading.

@@ -41,9 +41,11 @@ impl LagDenials {
 }
 
 /// Returns a refusal for each of these groups of which Kafka lists neither the name nor a topic.
+/// For one that `has_login`, the name decides alone: its session has made the group exist.
 pub(crate) async fn find_unlisted(
     admin: &Admin<'_>,
     mut groups: BTreeMap<GroupId, BTreeSet<TopicName>>,
+    has_login: impl Fn(&GroupId) -> bool,
 ) -> Result<BTreeMap<GroupId, Error>, Error> {
     if !groups.is_empty() {
         for listed in admin.list_groups().await? {
@@ -59,10 +61,13 @@ pub(crate) async fn find_unlisted(
         .list_topics(&admin.identity, admin.deadline)
         .await?;
     for (group, topics) in groups {
-        if topics.iter().any(|topic| listed.contains_key(topic)) {
+        let acl = if !topics.iter().any(|topic| listed.contains_key(topic)) {
+            NeededAcl::topics(AclOperation::Describe, &topics)
+        } else if has_login(&group) {
+            NeededAcl::group(AclOperation::Describe, &group)
+        } else {
             continue;
-        }
-        let acl = NeededAcl::topics(AclOperation::Describe, &topics);
+        };
         let denial = match admin.missing_acl(acl).await {
             Error::AccessDenied(denial) => format!("{denial}, or that was deleted"),
             error => return Err(error),

@@ -41,7 +41,7 @@ impl Monitor {
     }
 
     /// Returns one session of a login for each group that has any. All nodes choose the same.
-    fn sessions_of_logins(&self) -> BTreeMap<GroupId, SessionView> {
+    pub(crate) fn sessions_of_logins(&self) -> BTreeMap<GroupId, SessionView> {
         let mut sessions = self.registry().list(None, None, usize::MAX);
         sessions.retain(|it| {
             it.spec

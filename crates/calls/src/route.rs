@@ -44,6 +44,7 @@ use std::time::Duration;
 
 use sluice_cluster::Located;
 use sluice_cluster::sessions::{Owner, Ownership, ServedBy, SessionHost, SessionLeft};
+use sluice_runtime::Backoff;
 use sluice_types::NodeName;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -53,8 +54,9 @@ use crate::problem::{
 };
 use crate::{Addressed, Call, Effect, Here, NodeOf, OwnerCall, Recipient};
 
-/// The pause before a call is routed again after its preferred node was fenced.
-const REROUTING_DELAY: Duration = Duration::from_millis(20);
+/// The pause before a call is routed again after its preferred node was fenced. It grows, so that one
+/// of two nodes that disagree about the preferred one can finish.
+const REROUTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Serves a call on the node that has its recipient. Only the feature `test-util` exports it, for the
 /// simulation of a cluster, whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use
@@ -75,6 +77,7 @@ pub async fn route<C: OwnerCall>(
     let effect = arguments.effect();
     let end = call.times.client_deadline;
     let mut wants_one_record = false;
+    let mut reroutings = 0;
     // The last target is kept until the next one is found, so that a session does not expire while a
     // request waits for it.
     let mut last_target = None;
@@ -89,8 +92,13 @@ pub async fn route<C: OwnerCall>(
             Ok(Located::At(owner)) => {
                 last_target = None;
                 let one = &mut wants_one_record;
+                let count = &mut reroutings;
                 // Boxed, because the future is large, and most requests are not forwarded.
-                match Box::pin(forward(ownership, peers, call, addressed, owner, one)).await {
+                match Box::pin(forward(
+                    ownership, peers, call, addressed, owner, one, count,
+                ))
+                .await
+                {
                     Some(result) => break result,
                     None => continue,
                 }
@@ -134,7 +142,7 @@ pub async fn route<C: OwnerCall>(
                 }
                 Some(Relocation::QueueClosed) => Err(outcome_unknown()),
                 None if problem.code == Code::OwnerUnavailable
-                    && wait_to_route_again::<C::To>(call).await =>
+                    && wait_to_route_again::<C::To>(call, &mut reroutings).await =>
                 {
                     continue;
                 }
@@ -161,6 +169,7 @@ async fn forward<C: OwnerCall>(
     addressed: &Addressed<C>,
     owner: Owner,
     wants_one_record: &mut bool,
+    reroutings: &mut u32,
 ) -> Option<Result<C::Output, Problem>> {
     let arguments = &addressed.arguments;
     let effect = arguments.effect();
@@ -178,7 +187,7 @@ async fn forward<C: OwnerCall>(
         Ok(PeerResponse::Served(Err(error)))
             if matches!(error.code, Code::OwnerUnavailable | Code::OutcomeUnknown)
                 && effect != Effect::WriteOnce
-                && wait_to_route_again::<C::To>(call).await =>
+                && wait_to_route_again::<C::To>(call, reroutings).await =>
         {
             call.routed.may_be_applied |= error.code == Code::OutcomeUnknown;
             return None;
@@ -239,9 +248,13 @@ async fn forward<C: OwnerCall>(
 }
 
 /// Pauses and returns `true` if this is the entry node of a call that any node can serve, and time is left.
-async fn wait_to_route_again<R: Recipient>(call: &Call<'_>) -> bool {
-    let at = Instant::now() + REROUTING_DELAY;
-    if !R::ANY_NODE_CAN_SERVE || call.routed.is_forwarded() || at >= call.times.remote_deadline {
+async fn wait_to_route_again<R: Recipient>(call: &Call<'_>, reroutings: &mut u32) -> bool {
+    if !R::ANY_NODE_CAN_SERVE || call.routed.is_forwarded() {
+        return false;
+    }
+    *reroutings += 1;
+    let at = Instant::now() + REROUTING_BACKOFF.delay(*reroutings);
+    if at >= call.times.remote_deadline {
         return false;
     }
     sleep_until(at).await;

@@ -253,7 +253,7 @@ async fn wait_to_route_again<R: Recipient>(call: &Call<'_>, reroutings: &mut u32
         return false;
     }
     *reroutings += 1;
-    let at = Instant::now() + REROUTING_BACKOFF.delay(*reroutings);
+    let at = Instant::now() + REROUTING_BACKOFF.jittered_delay(*reroutings);
     if at >= call.times.remote_deadline {
         return false;
     }

@@ -307,7 +307,8 @@ def request(method, url, body=None, headers=None, seconds=40):
             text = response.read().decode()
     except (OSError, http.client.HTTPException) as error:
         raise Failure(f"{method} {url}: {error}") from None
-    return response.status, json.loads(text) if text and response.headers.get_content_type().endswith("json") else text
+    is_json = response.headers.get_content_type().endswith(("/json", "+json"))
+    return response.status, json.loads(text) if text and is_json else text
 
 
 def call(method, url, *arguments, **options):

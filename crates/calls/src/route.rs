@@ -58,6 +58,31 @@ use crate::{Addressed, Call, Effect, Here, NodeOf, OwnerCall, Recipient};
 /// of two nodes that disagree about the preferred one can finish.
 const REROUTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
+/// What the earlier attempts of a call change for the next one.
+#[derive(Default)]
+struct Retries {
+    /// Whether this node had no memory for a response.
+    wants_one_record: bool,
+    /// How often the preferred node was fenced.
+    reroutings: u32,
+}
+
+impl Retries {
+    /// Pauses and returns `true` if this is the entry node of a call that any node can serve, and time is left.
+    async fn wait_to_route_again<R: Recipient>(&mut self, call: &Call<'_>) -> bool {
+        if !R::ANY_NODE_CAN_SERVE || call.routed.is_forwarded() {
+            return false;
+        }
+        self.reroutings += 1;
+        let at = Instant::now() + REROUTING_BACKOFF.jittered_delay(self.reroutings);
+        if at >= call.times.remote_deadline {
+            return false;
+        }
+        sleep_until(at).await;
+        true
+    }
+}
+
 /// Serves a call on the node that has its recipient. Only the feature `test-util` exports it, for the
 /// simulation of a cluster, whose nodes have no [`LocalNode`](crate::LocalNode). Handlers use
 /// [`send`](crate::LocalNode::send).
@@ -76,8 +101,7 @@ pub async fn route<C: OwnerCall>(
     let Addressed { to, arguments } = addressed;
     let effect = arguments.effect();
     let end = call.times.client_deadline;
-    let mut wants_one_record = false;
-    let mut reroutings = 0;
+    let mut retries = Retries::default();
     // The last target is kept until the next one is found, so that a session does not expire while a
     // request waits for it.
     let mut last_target = None;
@@ -91,11 +115,14 @@ pub async fn route<C: OwnerCall>(
             Ok(Located::Here(target)) => &*last_target.insert(target),
             Ok(Located::At(owner)) => {
                 last_target = None;
-                let one = &mut wants_one_record;
-                let count = &mut reroutings;
                 // Boxed, because the future is large, and most requests are not forwarded.
                 match Box::pin(forward(
-                    ownership, peers, call, addressed, owner, one, count,
+                    ownership,
+                    peers,
+                    call,
+                    addressed,
+                    owner,
+                    &mut retries,
                 ))
                 .await
                 {
@@ -142,7 +169,7 @@ pub async fn route<C: OwnerCall>(
                 }
                 Some(Relocation::QueueClosed) => Err(outcome_unknown()),
                 None if problem.code == Code::OwnerUnavailable
-                    && wait_to_route_again::<C::To>(call, &mut reroutings).await =>
+                    && retries.wait_to_route_again::<C::To>(call).await =>
                 {
                     continue;
                 }
@@ -168,8 +195,7 @@ async fn forward<C: OwnerCall>(
     call: &mut Call<'_>,
     addressed: &Addressed<C>,
     owner: Owner,
-    wants_one_record: &mut bool,
-    reroutings: &mut u32,
+    retries: &mut Retries,
 ) -> Option<Result<C::Output, Problem>> {
     let arguments = &addressed.arguments;
     let effect = arguments.effect();
@@ -178,7 +204,7 @@ async fn forward<C: OwnerCall>(
         let give_up = pin!(wait_until_useless(ownership, &owner, effect));
         let attempt = Attempt {
             owner: &owner,
-            wants_one_record: *wants_one_record,
+            wants_one_record: retries.wants_one_record,
             give_up,
         };
         peers.forward(call, addressed, attempt).await
@@ -187,7 +213,7 @@ async fn forward<C: OwnerCall>(
         Ok(PeerResponse::Served(Err(error)))
             if matches!(error.code, Code::OwnerUnavailable | Code::OutcomeUnknown)
                 && effect != Effect::WriteOnce
-                && wait_to_route_again::<C::To>(call, reroutings).await =>
+                && retries.wait_to_route_again::<C::To>(call).await =>
         {
             call.routed.may_be_applied |= error.code == Code::OutcomeUnknown;
             return None;
@@ -220,7 +246,7 @@ async fn forward<C: OwnerCall>(
         }
         Err(PeerError::NoResponseBudget) => {
             tracing::debug!(owner = %owner.node, "no capacity for a response, asking for one record");
-            *wants_one_record = true;
+            retries.wants_one_record = true;
             return None;
         }
         Err(PeerError::TimedOut) if effect.is_lasting() => return Some(Err(outcome_unknown())),
@@ -245,20 +271,6 @@ async fn forward<C: OwnerCall>(
     call.routed.may_be_applied |= may_be_applied;
     call.routed.avoid(owner.node);
     None
-}
-
-/// Pauses and returns `true` if this is the entry node of a call that any node can serve, and time is left.
-async fn wait_to_route_again<R: Recipient>(call: &Call<'_>, reroutings: &mut u32) -> bool {
-    if !R::ANY_NODE_CAN_SERVE || call.routed.is_forwarded() {
-        return false;
-    }
-    *reroutings += 1;
-    let at = Instant::now() + REROUTING_BACKOFF.jittered_delay(*reroutings);
-    if at >= call.times.remote_deadline {
-        return false;
-    }
-    sleep_until(at).await;
-    true
 }
 
 /// Returns the error for an owner that is alive, but cannot be reached. No other owner will follow.

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_calls::problem::{Applied, all_records_failed, record_problem};
-use sluice_formats::SchemaChoice;
 use sluice_http::input::body::DecodedBody;
 use sluice_http::input::charset::Charset;
 use sluice_kafka::transaction::TransactionRequest;
@@ -208,25 +207,6 @@ fn respond(request: &RequestContext, written: usize) -> Result<Reply, Problem> {
     Reply::json(&IngestResponse { written })
 }
 
-fn unchanged(
-    topic: &TopicName,
-    compression: Compression,
-    records: Vec<ProducerRecord>,
-) -> ProduceRequest {
-    ProduceRequest {
-        topic: topic.clone(),
-        // This format writes any bytes unchanged.
-        key_format: Some(Format::Json),
-        value_format: Format::Json,
-        key_schema: SchemaChoice::default(),
-        value_schema: SchemaChoice::default(),
-        compression,
-        is_async: false,
-        is_converted: false,
-        records,
-    }
-}
-
 /// Writes a body with a key, which must be a single part.
 async fn write_whole(
     request: &mut RequestContext,
@@ -237,7 +217,7 @@ async fn write_whole(
     if body.rest.take(1).count() > 0 {
         return Err(too_many_records(body.first_part.len()));
     }
-    let records = unchanged(topic, body.compression, body.first_part);
+    let records = ProduceRequest::unchanged(topic.clone(), body.compression, body.first_part);
     let records = Arc::new(TransactionRequest::of_topic(records));
     write_once(request, idempotency, records, body.buffered_bytes).await
 }
@@ -256,7 +236,7 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
     } = body;
     let mut tally = Tally::default();
     loop {
-        let part = unchanged(topic, compression, records);
+        let part = ProduceRequest::unchanged(topic.clone(), compression, records);
         let enqueue = |part, freed| producers.enqueue(part, freed, deadline);
         let enqueued = if tally.written == 0 {
             let mut freed = buffered_bytes.begin_more();

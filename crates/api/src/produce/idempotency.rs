@@ -8,17 +8,16 @@ use sluice_access::usage::RecordCounts;
 use sluice_calls::AttachedRecords;
 use sluice_calls::problem::body_too_large;
 use sluice_cluster::sessions::ServedBy;
-use sluice_formats::SchemaChoice;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::{Fingerprint, KeyHash, KeyedRequest, LaneName, TransactionRequest};
-use sluice_kafka::{AclOperation, Compression, Denial, Error, ProduceRequest, RecordMetadata};
+use sluice_kafka::{AclOperation, Denial, Error, ProduceRequest, RecordMetadata};
 use sluice_runtime::work;
 use sluice_types::{Limit, PrincipalName};
 use utoipa::IntoParams;
 
 use super::schema_choice::check_chosen_schemas;
-use super::transaction_input::attached_records;
+use super::transaction_input::{WriteSettings, attached_records};
 use super::transactions::WriterNode;
 use crate::prelude::*;
 
@@ -245,11 +244,7 @@ async fn attach(
 #[derive(Serialize, Deserialize)]
 struct Destination {
     topic: TopicName,
-    key_format: Option<Format>,
-    value_format: Format,
-    key_schema: SchemaChoice,
-    value_schema: SchemaChoice,
-    compression: Compression,
+    settings: WriteSettings,
     is_converted: bool,
 }
 
@@ -257,26 +252,15 @@ impl Destination {
     fn of(records: &ProduceRequest) -> Self {
         Self {
             topic: records.topic.clone(),
-            key_format: records.key_format,
-            value_format: records.value_format,
-            key_schema: records.key_schema.clone(),
-            value_schema: records.value_schema.clone(),
-            compression: records.compression,
+            settings: WriteSettings::of(records),
             is_converted: records.is_converted,
         }
     }
 
     fn without_records(&self) -> ProduceRequest {
         ProduceRequest {
-            topic: self.topic.clone(),
-            key_format: self.key_format,
-            value_format: self.value_format,
-            key_schema: self.key_schema.clone(),
-            value_schema: self.value_schema.clone(),
-            compression: self.compression,
-            is_async: false,
             is_converted: self.is_converted,
-            records: Vec::new(),
+            ..self.settings.request(self.topic.clone(), Vec::new())
         }
     }
 }

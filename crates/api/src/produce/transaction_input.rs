@@ -38,6 +38,16 @@ impl WriteSettings {
         }
     }
 
+    pub(super) fn of(request: &ProduceRequest) -> Self {
+        Self {
+            key_format: request.key_format,
+            value_format: request.value_format,
+            key_schema: request.key_schema.clone(),
+            value_schema: request.value_schema.clone(),
+            compression: request.compression,
+        }
+    }
+
     pub(super) fn request(&self, topic: TopicName, records: Vec<ProducerRecord>) -> ProduceRequest {
         ProduceRequest {
             topic,

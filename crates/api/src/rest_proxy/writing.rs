@@ -211,16 +211,10 @@ fn of_converted(
     topic: &TopicName,
     records: Vec<ProducerRecord>,
 ) -> ProduceRequest {
+    let compression = request.state().config.defaults.compression;
     ProduceRequest {
-        topic: topic.clone(),
-        key_format: Some(Format::Json),
-        value_format: Format::Json,
-        key_schema: SchemaChoice::default(),
-        value_schema: SchemaChoice::default(),
-        compression: request.state().config.defaults.compression,
-        is_async: false,
         is_converted: true,
-        records,
+        ..ProduceRequest::unchanged(topic.clone(), compression, records)
     }
 }
 

@@ -77,6 +77,25 @@ impl ProduceRequest {
     /// far more memory than its text.
     pub const MAX_HEADERS: usize = 100_000;
 
+    /// Creates a request whose keys and values are written byte for byte.
+    pub fn unchanged(
+        topic: TopicName,
+        compression: Compression,
+        records: Vec<ProducerRecord>,
+    ) -> Self {
+        Self {
+            topic,
+            key_format: Some(Format::Json),
+            value_format: Format::Json,
+            key_schema: SchemaChoice::default(),
+            value_schema: SchemaChoice::default(),
+            compression,
+            is_async: false,
+            is_converted: false,
+            records,
+        }
+    }
+
     pub(super) fn needs_schemas(&self) -> bool {
         self.key_format.is_some_and(needs_schema) || needs_schema(self.value_format)
     }

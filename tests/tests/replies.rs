@@ -235,6 +235,10 @@ async fn a_request_that_cannot_get_a_reply_is_refused_before_it_is_written() {
     };
     let own = with_reply_topic(name).await;
     own.expect_problem(422, "invalid_field");
+    let compacted = TestTopic::create_with(1, &[("cleanup.policy", "compact")]).await;
+    let refused = with_reply_topic(compacted.name()).await;
+    let refused = refused.expect_problem(422, "invalid_field");
+    assert_eq!(refused["errors"][0]["field"], "reply_topic");
     for missing in ["no-such-reply-topic", "__sluice-keys"] {
         let refused = with_reply_topic(missing).await;
         refused.expect_problem(404, "topic_not_found");

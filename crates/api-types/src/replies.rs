@@ -16,7 +16,7 @@ pub type RecordHeaderName = Text<255>;
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
 pub struct RequestQuery {
-    /// The topic to which the reply is written. It must exist, and differ from the request's topic
+    /// The topic to which the reply is written. It must exist, not be compacted, and differ from the request's topic
     pub reply_topic: ApiTopicName,
     /// How long to wait for the reply, in milliseconds: {min} to {max}, by default {default}
     #[schema(default = 10000)]

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Error;
 use crate::buffer::{Batch, Buffer};
 use crate::catch_up::CatchUp;
+use crate::compaction::Compaction;
 use crate::convert::JsonInFlight;
 use crate::metrics::Metrics;
 use crate::record::Record;
@@ -129,6 +130,7 @@ impl TopicStreams {
             state: Mutex::default(),
             described: tokio::sync::Mutex::default(),
             refill_failed_at: tokio::sync::Mutex::default(),
+            compaction: tokio::sync::Mutex::default(),
             _place: place,
         });
         feeds.push(Arc::downgrade(&feed));
@@ -157,6 +159,8 @@ pub(crate) struct Feed {
     described: tokio::sync::Mutex<Option<(Instant, Result<Description, KafkaError>)>>,
     /// When a [refill](Self::refill) has last failed. Locked during one.
     pub(crate) refill_failed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Locked while Kafka is asked for it.
+    pub(crate) compaction: tokio::sync::Mutex<Option<Compaction>>,
     _place: Reservation<Count>,
 }
 

@@ -11,6 +11,7 @@
 //!   convert.rs filters and encodes records, within limits line.rs    keeps JSON on one line
 //!   page.rs    reads a page instead, with the same start and cursor, and can wait for it
 //!   refill.rs  puts records back into the buffer for waiting pages
+//!   compaction.rs  tells whether a topic is compacted
 //! ```
 //! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
 //! capacity, so nothing is queued for it, and nobody waits for it.
@@ -19,6 +20,7 @@
 
 mod buffer;
 mod catch_up;
+mod compaction;
 mod convert;
 mod cursor;
 mod feed;

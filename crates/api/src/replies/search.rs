@@ -81,7 +81,8 @@ impl ReplySource {
     /// Returns a cursor that precedes all records that are written later.
     ///
     /// # Errors
-    /// If the caller could not read a reply, for example because the topic does not exist.
+    /// If the caller could not read a reply, for example because the topic does not exist or is
+    /// compacted.
     pub(super) async fn end_cursor(&self, request: &RequestContext) -> Result<String, Problem> {
         let stream = self.stream(request, Start::End, Filter::default());
         let required = RequiredRights::reading([&self.topic], &stream.filter);
@@ -95,6 +96,10 @@ impl ReplySource {
             Err(Error::TooManyPartitions) => return Err(too_many_partitions()),
             result => result?,
         };
+        if streams.has_compacted_topic(&stream).await? {
+            let message = "must not be compacted: Kafka could remove a reply before it is read";
+            return Err(invalid_field("reply_topic", message));
+        }
         let text = cursor.text();
         if text.len() > MAX_START_BYTES {
             return Err(too_many_partitions());

@@ -178,6 +178,27 @@ impl Admin<'_> {
         }
     }
 
+    /// Returns whether Kafka shows this user that a topic is compacted. If the user may describe the
+    /// topic but not its settings, Kafka logs no denial.
+    ///
+    /// # Errors
+    /// Those of [`topic_configs`](Self::topic_configs).
+    pub async fn is_compacted(&self, topic: &TopicName) -> Result<bool, Error> {
+        if self.kafka.config.has_embedded_broker {
+            return Ok(false);
+        }
+        let acls = self.topic_acls(&[topic]).await?;
+        if !acls
+            .iter()
+            .all(|it| it.allows(AclOperation::DescribeConfigs))
+        {
+            return Ok(false);
+        }
+        let configs = self.topic_configs(topic.clone()).await?;
+        let policy = configs.get("cleanup.policy");
+        Ok(policy.is_some_and(|it| it.contains("compact")))
+    }
+
     async fn describe_one(&self, resource: NamedResource) -> Result<Result<Configs, Code>, Error> {
         let found = self.describe_configs(vec![resource]).await?.pop();
         Ok(found.unwrap_or(Err(Code::BadMessage)))

@@ -399,7 +399,7 @@ codes! {
             cause: "The asynchronous produce request is unknown, ended more than 30 minutes ago, or belongs to another principal.",
         }
         ReplyLost = "reply_lost", 410, "The reply may have been deleted", Client, Failed {
-            cause: "The [request](../guides/request.md) is stored, and the reply topic does not have its reply. Kafka has deleted records that could have been the reply, or the topic was created again.",
+            cause: "The [request](../guides/request.md) is stored, and the reply topic does not have its reply. Kafka has deleted records that could have been the reply, or the topic was created again after the request or a few seconds before it.",
             retry: "No. A request without the same `Idempotency-Key` would be stored again.",
             action: "Ask the backend for the outcome. Keep replies for longer than callers wait and retry.",
         }

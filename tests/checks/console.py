@@ -24,6 +24,14 @@ addEventListener('securitypolicyviolation', event => faults.push(`the policy ref
 
 SIZES = {"laptop": (1360, 860), "phone": (390, 844)}
 
+# The node serves the next POST, and the page gets no response.
+LOSE_NEXT_POST = """(original => void (window.fetch = async (path, options) => {
+    const response = await original(path, options);
+    if (options.method !== 'POST') return response;
+    window.fetch = original;
+    throw new TypeError('Failed to fetch');
+}))(window.fetch.bind(window))"""
+
 
 def admin(harness, method, path, body=None):
     """Sends a request of somebody else who is on call, which must succeed. Returns its body."""

@@ -8,20 +8,12 @@ import subprocess
 import time
 
 import live
-from console import KEYS, Console, admin
+from console import KEYS, LOSE_NEXT_POST, Console, admin
 from live import Failure, say
 from queue_tasks import WEEK_MS, Worker
 
 # Several partitions, so that both brokers lead some.
 TOPICS = {"backlog": 4, "reminders": 4, "letters": 1, "parcels": 1, "postings": 1, "archives": 1}
-
-# The node serves the next POST, and the page gets no response.
-LOSE_NEXT_POST = """(original => void (window.fetch = async (path, options) => {
-    const response = await original(path, options);
-    if (options.method !== 'POST') return response;
-    window.fetch = original;
-    throw new TypeError('Failed to fetch');
-}))(window.fetch.bind(window))"""
 
 
 class Queue(Worker):

@@ -4,7 +4,7 @@ import json
 import time
 
 import live
-from console import KEYS, admin
+from console import KEYS, LOSE_NEXT_POST, admin
 from live import Failure, say
 
 TOPICS = {"journal": 3, "oddities": 1, "oddities.dead": 1, "readings": 1}
@@ -117,6 +117,12 @@ def check_writing(clients, page):
     found = [(it["key"], it["value"], [header["value"] for header in it["headers"]]) for it in stored["records"]]
     if found != [(KEY, ODD_JSON, ["1", " 2"]), ('"k"', "null", []), ("k", None, [])]:
         raise Failure(f"the dialog has written {found}")
+
+    page.use("button", "Write a record")
+    page.browser.run(LOSE_NEXT_POST)
+    page.confirm("Write a record to oddities?")
+    page.sees("the record may have been written", "Write it again", within="dialog")
+    page.press("Escape")
 
 
 def check_schemas(clients, page):

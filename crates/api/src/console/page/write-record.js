@@ -1,12 +1,13 @@
 // @ts-check
 // Writes one record exactly as it was typed.
 
-import { withQuery } from './data.js';
+import { isRefusal, sendOnce, withQuery } from './data.js';
 import { Dialog, DialogButton } from './dialog.js';
 import { useFields } from './parts.js';
-import { html } from './preact.js';
+import { html, useState } from './preact.js';
 import { topicPath } from './reading.js';
 
+/** @import { ApiRequest, Failure } from './data.js' */
 /** @import { Part, StoredRecord } from './record.js' */
 
 const FORMATS = { string: 'Text', binary: 'Bytes, as base64', json: 'JSON', avro: 'Avro, as JSON', protobuf: 'Protobuf, as JSON', json_schema: 'JSON Schema' };
@@ -44,6 +45,12 @@ function written({ offsets: [{ partition, offset, error }] }) {
   return `Written to partition ${partition}, at offset ${offset}.`;
 }
 
+/**
+ * An error that is not from Sluice means that the response was lost, for example at a proxy.
+ * @param {Failure} error
+ */
+const isOutcomeUnknown = error => (error.isProblem ? error.code === 'outcome_unknown' : !isRefusal(error));
+
 /** @param {{topic: string, example?: StoredRecord}} props */
 function RecordForm({ topic, example }) {
   /** @param {Part} part */
@@ -58,8 +65,18 @@ function RecordForm({ topic, example }) {
   const body = () => `{"records":[{"key":${keyJson},"value":${valueJson}${nullMark},"headers":${JSON.stringify(headersOf(headers))}}]}`;
   const path = withQuery(`${topicPath(topic)}/produce`, { key_format, value_format: isTombstone ? 'string' : value_format });
   const options = Object.entries(FORMATS).map(([format, label]) => html`<option value=${format}>${label}</option>`);
+  // An idempotency key would make a repeat safe, but it needs the ACLs of transactions.
+  const [mayBeWritten, setMayBeWritten] = useState(false);
+  /** @type {(path: string, request: ApiRequest) => Promise<any>} */
+  const write = (path, request) =>
+    sendOnce(path, request).catch(error => {
+      if (!isOutcomeUnknown(error)) throw error;
+      setMayBeWritten(true);
+      throw new Error('The write was not confirmed, but the record may have been written. Look for it in the topic first, or it may be stored twice.');
+    });
   return html`
-    <${Dialog} label="Write a record" question="Write a record to ${topic}?" path=${path} body=${body} done=${written} isIncomplete=${!keyJson || !valueJson}>
+    <${Dialog} label=${mayBeWritten ? 'Write it again' : 'Write a record'} danger=${mayBeWritten} question="Write a record to ${topic}?"
+      path=${path} body=${body} run=${write} done=${written} isIncomplete=${!keyJson || !valueJson}>
       <div class="fields">
         <label>Key format<select ...${field('key_format')}>${options}</select></label>
         <label>Value format<select ...${field('value_format')}>${options}<option value=${TOMBSTONE}>None: a tombstone</option></select></label>

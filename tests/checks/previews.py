@@ -143,6 +143,15 @@ def cancel(harness, queue, page):
     page.sees("1 message had already been cancelled.", within="dialog", without="in the preview")
     page.press("Escape")
 
+    queue.produce(["single"], delay_ms=WEEK_MS)
+    page.open("queues/reminders?tab=messages&state=delayed", "single")
+    page.use("td button", "Cancel message")
+    page.browser.run(LOSE_NEXT_POST)
+    page.confirm("Cancel message: reminders")
+    page.sees("The node did not respond.", within="dialog")
+    page.confirm("Cancel message: reminders")
+    page.close("The message had already been cancelled.")
+
     # The refusal outlives the row.
     queue.produce(["quick"])
     page.open("queues/reminders?tab=messages&state=waiting", "quick")

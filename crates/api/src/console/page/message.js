@@ -1,6 +1,6 @@
 // One message of a queue: its page, its state, and what can be done with it.
 
-import { link } from './data.js';
+import { get, link, sendOnce, withQuery } from './data.js';
 import { Action } from './dialog.js';
 import { badge, Card, dateTime, due, duration, Facts, Notice, number, Page, position, recordLink, text, to, words } from './parts.js';
 import { html } from './preact.js';
@@ -82,6 +82,15 @@ function checkApplied(action, { applied, state, result, redriven, discarded }) {
   throw new Error(`Nothing was changed. ${obstacle(action, state ?? result)}`);
 }
 
+/** A cancel does not say how a message had ended. After a lost response, it was this user's own cancel. */
+async function cancelAndLookUp(name, path, request) {
+  const response = await sendOnce(path, request);
+  if (response.result !== 'ended') return response;
+  const { topic, partition, offset, timestamp } = request.body;
+  const found = await get(withQuery(`api/queues/${name}/messages`, { topic, partition, offset, timestamp })).catch(() => null);
+  return { ...response, wasCancelled: found?.messages[0]?.state === 'cancelled' };
+}
+
 /** The buttons for the `actions` of a message in the queue `name`. */
 export function MessageActions({ name, message }) {
   const { topic, partition, offset, timestamp, delivery, dead_at: deadAt } = message;
@@ -97,13 +106,15 @@ export function MessageActions({ name, message }) {
       dead_before: deadAt ? deadAt + 1 : undefined,
       reason: reason || undefined,
     });
+    const run = action === 'cancel' ? (path, request) => cancelAndLookUp(name, path, request) : sendOnce;
     const done = response => {
+      if (response.wasCancelled) return 'The message had already been cancelled.';
       checkApplied(action, response);
       return result;
     };
     return html`
       <${Action} key=${action} label=${label} danger=${danger} question="${label}: ${position(message)}?" path="api/queues/${name}/${path}"
-        body=${body} done=${done}>
+        body=${body} run=${run} done=${done}>
         <p>${effect}</p>
         ${action === 'reject' && html`<label>Reason<input name="reason" maxlength="500" autofocus /></label>`}
       <//>`;

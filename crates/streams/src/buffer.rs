@@ -27,6 +27,21 @@ pub(crate) struct Batch {
     pub(crate) held: Option<HeldBytes>,
 }
 
+impl Batch {
+    /// Returns the memory of the records.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.records.iter().map(|record| record.size).sum()
+    }
+
+    /// Drops what a catch-up reader has read beyond these offsets, of which each partition has one.
+    pub(crate) fn truncate(&mut self, until: &[i64]) {
+        (self.records).retain(|record| record.offset() < until[record.partition]);
+        for (partition, end) in &mut self.ends {
+            *end = until[*partition].min(*end);
+        }
+    }
+}
+
 /// A client of the buffer.
 pub(crate) struct Subscriber {
     pub(crate) id: u64,
@@ -236,8 +251,7 @@ impl Buffer {
     /// Adds what a catch-up reader has read from these offsets on, if it reaches the buffer and
     /// fits. Then others that are as far behind need no reader.
     pub(crate) fn prepend(&mut self, from: &[(usize, i64)], batch: &Batch, max_bytes: u64) {
-        let size: u64 = batch.records.iter().map(|record| record.size).sum();
-        if self.bytes() + size > max_bytes {
+        if self.bytes() + batch.bytes() > max_bytes {
             return;
         }
         let reaches = |(number, end): &&(usize, i64)| {

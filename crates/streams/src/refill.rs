@@ -90,19 +90,16 @@ impl Feed {
             let description = missing.description.clone();
             let reading = permit.read(&self.shared, description, positions, until.clone());
             // Its records then count as part of the buffer's free memory.
-            let batch = reading.await.ok()??;
-            for record in batch.records {
-                if record.offset() < until[record.partition] {
-                    bytes += record.size;
-                    all.records.push_back(record);
-                }
-            }
+            let mut batch = reading.await.ok()??;
+            positions = batch.ends.clone();
+            batch.truncate(until);
+            bytes += batch.bytes();
             if bytes > missing.free_bytes {
                 return None;
             }
-            positions = batch.ends;
+            all.records.append(&mut batch.records);
+            all.ends = batch.ends;
         }
-        all.ends = positions.iter().map(|at| (at.0, until[at.0])).collect();
         Some(all)
     }
 }

@@ -357,10 +357,7 @@ impl TopicStream {
             return Ok(());
         }
         if stops {
-            (batch.records).retain(|record| record.offset() < until[record.partition]);
-            for (partition, end) in &mut batch.ends {
-                *end = until[*partition].min(*end);
-            }
+            batch.truncate(&until);
         } else {
             (state.buffer).prepend(&from, &batch, shared.max_buffer_bytes());
         }
@@ -515,7 +512,7 @@ impl TopicStream {
         if self.batch.held.is_some() {
             return Ok(());
         }
-        let bytes = self.batch.records.iter().map(|record| record.size).sum();
+        let bytes = self.batch.bytes();
         if bytes <= MAX_UNCOUNTED_BYTES {
             return Ok(());
         }

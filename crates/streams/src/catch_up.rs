@@ -14,7 +14,7 @@ use sluice_types::{PrincipalName, TopicName};
 use tokio::time::Instant;
 
 use crate::buffer::Batch;
-use crate::feed::{Description, Shared};
+use crate::feed::{Description, Feed, Shared};
 use crate::record::Record;
 
 /// The most readers of a node, and of one principal. Each is a Kafka consumer.
@@ -112,14 +112,15 @@ impl ReadPermit {
     /// batch is full. Returns `None` if the log no longer has one of the offsets.
     pub(crate) async fn read(
         self,
-        shared: &Arc<Shared>,
+        feed: &Arc<Feed>,
         of: Description,
         from: Vec<(usize, i64)>,
         until: Vec<i64>,
     ) -> Result<Option<Batch>, Error> {
-        let pool = &shared.kafka.blocking;
-        let shared = Arc::clone(shared);
-        let reading = pool.run(move || self.read_blocking(&shared, &of, &from, &until));
+        let pool = &feed.shared.kafka.blocking;
+        // The feed closes the idle reader, so it must outlast a read whose client has left.
+        let feed = Arc::clone(feed);
+        let reading = pool.run(move || self.read_blocking(&feed.shared, &of, &from, &until));
         match reading.await? {
             Err(Error::TopicNotFound(_)) => Ok(None),
             other => other,

@@ -4,6 +4,7 @@
 //! read then serves all of them. A stream can [prepend](crate::buffer::Buffer::prepend) its own batches,
 //! but a page's own search ends at the first records that it wants.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ struct Missing {
 
 impl Feed {
     /// Makes the buffer begin at this position, if the records fit and Kafka has them.
-    pub(crate) async fn refill(&self, position: &Position, spec: &StreamSpec) {
+    pub(crate) async fn refill(self: &Arc<Self>, position: &Position, spec: &StreamSpec) {
         if self.missing(position, spec).is_none() {
             return;
         }
@@ -80,7 +81,7 @@ impl Feed {
     }
 
     /// Returns `None` if the records do not fit, or cannot be read. The page's own search reports why.
-    async fn read_missing(&self, missing: &Missing, spec: &StreamSpec) -> Option<Batch> {
+    async fn read_missing(self: &Arc<Self>, missing: &Missing, spec: &StreamSpec) -> Option<Batch> {
         let until = &missing.until;
         let mut all = Batch::default();
         let mut bytes = 0;
@@ -88,10 +89,10 @@ impl Feed {
         while positions.iter().any(|at| at.1 < until[at.0]) {
             let permit = self.shared.catch_up.acquire(spec.principal.as_ref()).await;
             let description = missing.description.clone();
-            let reading = permit.read(&self.shared, description, positions, until.clone());
+            let reading = permit.read(self, description, positions.clone(), until.clone());
             // Its records then count as part of the buffer's free memory.
             let mut batch = reading.await.ok()??;
-            positions = batch.ends.clone();
+            positions.clone_from(&batch.ends);
             batch.truncate(until);
             bytes += batch.bytes();
             if bytes > missing.free_bytes {

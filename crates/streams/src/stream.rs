@@ -337,7 +337,7 @@ impl TopicStream {
         let stops = self.spec.stops_at_end;
         let from = self.positions(0);
         let from: Vec<_> = from.filter(|at| !stops || at.1 < until[at.0]).collect();
-        let reading = permit.read(shared, description, from.clone(), until.clone());
+        let reading = permit.read(&feed, description, from.clone(), until.clone());
         let Some(mut batch) = reading.await? else {
             self.topics[self.current].checked = None;
             sleep(REFUSED_DELAY).await;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::kafka::TestRecord;
+use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{AccessFile, TestCluster, TestKafka, TestNode, TestTopic, eventually};
 use tokio::time::Instant;
 
-use super::{DEADLINE, metric, next, number, open, request, values};
+use super::{DEADLINE, export, metric, next, number, open, request, values};
 
 const SHARED: &str = "sluice_stream_fetched_records_total{reader=\"shared\"}";
 const CATCH_UP: &str = "sluice_stream_fetched_records_total{reader=\"catch_up\"}";
@@ -74,6 +74,45 @@ async fn silent_clients_hold_no_reader_and_large_records_pass_a_small_buffer() {
     }
     eventually(DEADLINE, "the silent clients are cut off", async || {
         metric(&node.admin(), "sluice_streams_open").await == 1
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_catch_up_reader_is_closed_although_its_client_has_left_during_a_slow_read() {
+    let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.start().await;
+    let admin = node.admin();
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let empty = TestTopic::create_for_node(&node, 1, &[]).await;
+    topic.produce([number(0, 1)]).await;
+    let kafka_clients = || {
+        let mut threads = node.threads_by_name().into_iter();
+        let main = threads.find(|(name, _)| name == "rdk:main");
+        main.map_or(0, |(_, count)| count)
+    };
+
+    let fetch = proxy.hold_request(ApiKey::Fetch, "sluice-stream");
+    let (stream, _) = open(topic.client(), topic.name(), "from=earliest&until=end").await;
+    fetch.wait_until_held().await;
+    drop(stream);
+    eventually(DEADLINE, "the client has left", async || {
+        metric(&admin, "sluice_streams_open").await == 0
+    })
+    .await;
+    // By the time that the node has released this topic, it has also checked the first one.
+    let exported = export(empty.client(), empty.name(), "from=earliest").await;
+    assert!(exported.is_empty(), "{exported:?}");
+    eventually(DEADLINE, "the empty topic is released", async || {
+        metric(&admin, "sluice_stream_topics").await <= 1
+    })
+    .await;
+
+    let with_reader = kafka_clients();
+    fetch.deliver().await;
+    eventually(DEADLINE, "the reader is closed", async || {
+        kafka_clients() < with_reader
     })
     .await;
 }

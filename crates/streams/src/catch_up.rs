@@ -3,6 +3,10 @@
 //! Clients take turns. A turn reads one batch into memory, and the client sends it afterwards: so
 //! no reader ever waits for a client. A reader that is still at a client's position is used again,
 //! with what it has fetched ahead.
+//!
+//! Searches have [their own consumers](sluice_kafka::TopicReader) and their own limit. A search takes
+//! seconds and is refused if it must wait for long, whereas thousands of streams can queue here for
+//! short turns. With one limit, each would starve the other.
 
 use std::sync::Arc;
 use std::time::Duration;

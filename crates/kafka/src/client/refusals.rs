@@ -1,4 +1,4 @@
-//! Kafka's refusal says only whether it is about a topic, a group or the cluster. Whoever must grant the
+//! Kafka's refusal says only which kind of resource it is about, such as a topic. Whoever must grant the
 //! ACL needs the user, the operation and the resource, so the code that sends a request adds them.
 
 use std::collections::BTreeSet;
@@ -48,6 +48,10 @@ pub enum NeededResource {
     /// A topic of this group, whose name the user may not know.
     TopicOfGroup(GroupId),
     Group(String),
+    /// The group of a writer or of idempotency keys, `<prefix>:writer:…`.
+    WriterGroup(String),
+    /// An id that Sluice has chosen, `<prefix>:…`.
+    TransactionalId(String),
     Cluster,
 }
 
@@ -86,7 +90,10 @@ impl NeededAcl {
             NeededResource::Topics(_)
             | NeededResource::TopicOfQueue(_)
             | NeededResource::TopicOfGroup(_) => code == Code::TopicAuthorizationFailed,
-            NeededResource::Group(_) => code == Code::GroupAuthorizationFailed,
+            NeededResource::Group(_) | NeededResource::WriterGroup(_) => {
+                code == Code::GroupAuthorizationFailed
+            }
+            NeededResource::TransactionalId(_) => code == Code::TransactionalIdAuthorizationFailed,
             NeededResource::Cluster => code == Code::ClusterAuthorizationFailed,
         }
     }
@@ -113,6 +120,18 @@ impl fmt::Display for NeededResource {
             Self::TopicOfQueue(queue) => write!(f, "a topic of the queue {queue}"),
             Self::TopicOfGroup(group) => write!(f, "a topic of the group {group}"),
             Self::Group(group) => write!(f, "the group {group}"),
+            // The next request can have another name, so an ACL for this one would not be enough.
+            Self::WriterGroup(group) => {
+                let prefix = String::from_iter(group.split_inclusive(':').take(2));
+                write!(f, "the group {group} (use a prefix, such as {prefix})")
+            }
+            Self::TransactionalId(id) => {
+                let prefix = id.split(':').next().unwrap_or_default();
+                write!(
+                    f,
+                    "the transactional id {id} (use a prefix, such as {prefix})"
+                )
+            }
             Self::Cluster => f.write_str("the cluster"),
         }
     }
@@ -252,5 +271,17 @@ TrRhKPHF3If5bKp/prut1V8xUj65YQUUVuWF3gY=
             assert_eq!(text, format!("kafka refuses access: {reason}"));
         }
         assert_eq!(error(Code::RequestTimedOut, 1), Error::KafkaTimeout);
+    }
+
+    #[test]
+    fn a_name_that_sluice_has_chosen_comes_with_its_prefix() {
+        assert_eq!(
+            NeededResource::WriterGroup("shop:writer:ann:w".to_owned()).to_string(),
+            "the group shop:writer:ann:w (use a prefix, such as shop:writer:)"
+        );
+        assert_eq!(
+            NeededResource::TransactionalId("shop:writers:ann:3".to_owned()).to_string(),
+            "the transactional id shop:writers:ann:3 (use a prefix, such as shop)"
+        );
     }
 }

@@ -166,7 +166,13 @@ impl RecordWriter {
                     Ok(Err(Some(Code::MessageTimedOut))) => Err(Error::KafkaTimeout),
                     Ok(Err(Some(code))) => {
                         let needed = NeededAcl::topic(AclOperation::Write, &record.to.topic);
-                        Err(client.user.error(code, [needed]))
+                        match client.client().fatal_error() {
+                            // Kafka refuses the whole producer of a user that may write to no topic.
+                            Some((Code::ClusterAuthorizationFailed, _)) => {
+                                Err(Error::AccessDenied(client.user.lacks(needed)))
+                            }
+                            _ => Err(client.user.error(code, [needed])),
+                        }
                     }
                     _ => Err(Error::OutcomeUnknown(
                         "kafka did not confirm a record".to_owned(),

@@ -1,7 +1,7 @@
 //! Tests the ACLs that transactions need. They are those of the role's Kafka user.
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::AclOperation::{AlterConfigs, Create, Read, Write};
+use sluice_tests::kafka::AclOperation::{AlterConfigs, Create, Describe, Read, Write};
 use sluice_tests::kafka::Resource;
 use sluice_tests::{AccessFile, unique};
 
@@ -38,13 +38,11 @@ async fn each_missing_acl_is_named() {
 
     let plain = json!({"records": [{"topic": topic, "value": 1}]});
     allow("bob", Read, Resource::Topic(&topic)).await;
-    expect_missing(
-        &plain,
-        &format!("Write on transactional ids with the prefix {prefix}"),
-    )
-    .await;
+    let on_id = format!("bob lacks the ACL Write on the transactional id {prefix}:node:");
+    expect_missing(&plain, &on_id).await;
     allow("bob", Write, Resource::TransactionalIdsWithPrefix(&prefix)).await;
-    expect_missing(&plain, "topic").await;
+    let on_records = format!("bob lacks the ACL Write on the topic {topic}.");
+    expect_missing(&plain, &on_records).await;
     allow("bob", Write, Resource::Topic(&topic)).await;
     transaction(&client, plain).await.expect(200);
 
@@ -52,6 +50,7 @@ async fn each_missing_acl_is_named() {
     let writers = Resource::Topic("__sluice-writers");
     let groups = format!("{prefix}:writer:");
     let on_topic = "on the topic __sluice-writers";
+    let on_group = format!("on the group {groups}shop:w (use a prefix, such as {groups})");
     for (user, operation, resource, missing) in [
         (
             "bob",
@@ -65,11 +64,18 @@ async fn each_missing_acl_is_named() {
             writers,
             format!("alice lacks the ACL Create {on_topic}"),
         ),
+        // With `Describe`, Kafka returns the writer's offset, and refuses only the new one.
+        (
+            "bob",
+            Describe,
+            Resource::GroupsWithPrefix(&groups),
+            format!("bob lacks the ACL Read {on_group}"),
+        ),
         (
             "bob",
             Read,
             Resource::GroupsWithPrefix(&groups),
-            format!("Read on groups with the prefix {groups}"),
+            format!("bob lacks the ACL Read {on_group}"),
         ),
     ] {
         expect_missing(&numbered, &missing).await;
@@ -79,7 +85,10 @@ async fn each_missing_acl_is_named() {
 
     // For keys, only the node's own user needs more.
     let denied = expect_denied(keys::write(&client, &topic, 3).await);
-    assert!(denied.str_field("detail").contains("__sluice-keys"));
+    assert_eq!(
+        denied.str_field("detail"),
+        "Kafka refuses access: the user alice lacks the ACL Write on the topic __sluice-keys."
+    );
     for operation in [AlterConfigs, Create, Read, Write] {
         allow("alice", operation, Resource::Topic("__sluice-keys")).await;
     }

@@ -179,15 +179,15 @@ impl TransactionalProducer {
         let (allowed, unchanged): (Vec<_>, Vec<_>) =
             decisions.iter().partition(|it| it.is_allowed());
         if !unchanged.is_empty() {
-            self.begin_and_send(&[], step, || self.send_decided(&unchanged, step))?;
+            self.begin_and_send(&[], step, || self.send_decided(&unchanged, &[], step))?;
             self.abort(step)?;
         }
         let mut positions = Vec::new();
         if !allowed.is_empty() {
             let records = allowed.iter().flat_map(|it| &it.write.records);
             let records = Vec::from_iter(records.copied());
-            positions =
-                self.begin_and_send(&records, step, || self.send_decided(&allowed, step))?;
+            let send_offsets = || self.send_decided(&allowed, &records, step);
+            positions = self.begin_and_send(&records, step, send_offsets)?;
             before_commit(&positions, step)?;
             self.commit(deadline)?;
         }
@@ -257,9 +257,14 @@ impl TransactionalProducer {
     /// Sends the offsets of each group, and checks that the broker that has accepted them is the one
     /// that was read. After a long time, it could have been outdated then, and have become the
     /// coordinator again.
-    fn send_decided(&self, decisions: &[&Decision<'_>], step: Deadline) -> Result<(), Failure> {
+    fn send_decided(
+        &self,
+        decisions: &[&Decision<'_>],
+        records: &[&TransactionRecord],
+        step: Deadline,
+    ) -> Result<(), Failure> {
         for decision in decisions {
-            self.send_offsets(&decision.group_offsets()?, step)?;
+            self.send_offsets(&decision.group_offsets()?, records, step)?;
             if let Some(broker) = decision.read_at
                 && (self.last_written_at() != Some(broker) || step.remaining().is_zero())
             {

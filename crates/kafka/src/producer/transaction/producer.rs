@@ -20,6 +20,7 @@ use sluice_runtime::Deadline;
 use sluice_types::{Partition, Timestamp, TopicName};
 
 use super::Commits;
+use crate::AclOperation::{Read, Write};
 use crate::client::ffi::{ResponseObserver, create_observed};
 use crate::client::{self, ClientUser, ClosedOnDrop, Closer, LibrdkafkaClient, RefusedLogins};
 use crate::producer::config::override_properties;
@@ -29,7 +30,7 @@ use crate::producer::delivery_error::{
 };
 use crate::producer::kafka_producer::confirmed_metadata;
 use crate::producer::topic_changes::KnownUntil;
-use crate::{Denial, Error, Feature, RecordMetadata};
+use crate::{Error, Feature, NeededAcl, NeededResource, RecordMetadata};
 
 /// How long Kafka may take to initialize a producer, or to acknowledge the records and offsets of a
 /// transaction.
@@ -43,6 +44,9 @@ const ADD_PARTITIONS_TO_TXN: i16 = 24;
 const ADD_OFFSETS_TO_TXN: i16 = 25;
 const END_TXN: i16 = 26;
 const TXN_OFFSET_COMMIT: i16 = 28;
+
+/// How librdkafka's reason begins if Kafka has refused the partition of a record.
+const ADD_PARTITIONS_FAILED: &str = "Failed to add partition";
 
 /// The properties in which these producers differ from the others, whatever the operator has set.
 const PROPERTIES: &[(&str, &str)] = &[
@@ -105,6 +109,21 @@ pub(super) struct GroupOffsets<'a> {
     pub(super) group: &'a str,
     pub(super) member: Option<&'a ConsumerGroupMetadata>,
     pub(super) offsets: TopicPartitionList,
+}
+
+impl GroupOffsets<'_> {
+    fn needed_acls(&self) -> Vec<NeededAcl> {
+        let partitions = self.offsets.elements();
+        let topics = partitions.iter().map(|it| it.topic().to_owned()).collect();
+        vec![
+            NeededAcl::group(Read, self.group),
+            NeededAcl::new(Read, NeededResource::Topics(topics)),
+        ]
+    }
+}
+
+fn acls_to_write(records: &[&TransactionRecord]) -> Vec<NeededAcl> {
+    vec![NeededAcl::topics(Write, records.iter().map(|it| &it.topic))]
 }
 
 /// Why a transaction has failed, and whether another attempt can succeed.
@@ -180,7 +199,7 @@ impl TransactionalProducer {
                         .to_owned(),
                 )))
             }
-            Err(cause) => Err(producer.classify(cause)),
+            Err(cause) => Err(producer.classify(cause, Vec::new())),
         }
     }
 
@@ -223,7 +242,7 @@ impl TransactionalProducer {
     ) -> Result<Vec<RecordMetadata>, Failure> {
         let client = &self.client;
         let began = client.begin_transaction().map_err(cause);
-        began.map_err(|cause| self.classify(cause))?;
+        began.map_err(|cause| self.classify(cause, Vec::new()))?;
         self.send_records(records);
         let sent = send_offsets();
         let reports = client.context().wait_for_reports(step);
@@ -237,7 +256,7 @@ impl TransactionalProducer {
             // This call fails, and returns the error that has ended the transaction, if any.
             return Err(match client.begin_transaction().map_err(cause) {
                 Err((Code::State, _)) | Ok(()) => Failure::Temporary(Error::KafkaTimeout),
-                Err(cause) => self.classify(cause),
+                Err(cause) => self.classify(cause, acls_to_write(records)),
             });
         };
         // An abort by a new producer tells the new epoch to all partitions, which then refuse the
@@ -251,7 +270,7 @@ impl TransactionalProducer {
 
     pub(super) fn abort(&self, step: Deadline) -> Result<(), Failure> {
         let aborted = self.client.abort_transaction(step.remaining());
-        aborted.map_err(|error| self.classify(cause(error)))
+        aborted.map_err(|error| self.classify(cause(error), Vec::new()))
     }
 
     /// Commits the open transaction. No commit begins after the deadline.
@@ -301,10 +320,11 @@ impl TransactionalProducer {
         }
     }
 
-    /// Adds the offsets of a group to the open transaction.
+    /// Adds the offsets of a group to the open transaction, which has these records.
     pub(super) fn send_offsets(
         &self,
         offsets: &GroupOffsets<'_>,
+        records: &[&TransactionRecord],
         step: Deadline,
     ) -> Result<(), Failure> {
         let producer = &self.client;
@@ -315,26 +335,26 @@ impl TransactionalProducer {
                 .map_err(cause),
             None => client::send_offsets(producer.client(), offsets.group, &offsets.offsets, wait),
         };
-        sent.map_err(|cause| self.classify(cause))
+        sent.map_err(|(code, reason)| {
+            // The call also returns an earlier refusal of the records, which has the same code.
+            let needed = if reason.starts_with(ADD_PARTITIONS_FAILED) {
+                acls_to_write(records)
+            } else {
+                offsets.needed_acls()
+            };
+            self.classify((code, reason), needed)
+        })
     }
 
-    /// Converts the error of a call before the commit.
-    fn classify(&self, (code, reason): (Code, String)) -> Failure {
+    /// Converts the error of a call before the commit. `needed` are its ACLs on topics and groups.
+    fn classify(&self, (code, reason): (Code, String), needed: Vec<NeededAcl>) -> Failure {
         Failure::Final(match code {
             Code::TransactionalIdAuthorizationFailed | Code::ClusterAuthorizationFailed => {
-                let prefix = self.id.split(':').next().unwrap_or_default();
-                Error::AccessDenied(Denial::Other(format!(
-                    "{} may not use the transactional id {}; give it the ACL Write \
-                     on transactional ids with the prefix {prefix}",
-                    self.client.user, self.id
-                )))
+                let id = NeededResource::TransactionalId(self.id.clone());
+                Error::AccessDenied(self.client.user.lacks(NeededAcl::new(Write, id)))
             }
             Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed => {
-                Error::AccessDenied(Denial::Other(format!(
-                    "{reason}; for a transaction, {} needs the ACL Write on the topics of its \
-                     records, and Read on the group and the topics of its offsets",
-                    self.client.user
-                )))
+                self.client.user.error(code, needed)
             }
             Code::UnsupportedFeature
             | Code::UnsupportedVersion

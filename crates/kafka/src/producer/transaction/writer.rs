@@ -26,7 +26,7 @@ use super::transactions::{
 use super::writer_queue::{WriterAnswer, WriterTask};
 use super::{Commits, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::{AclOperation, Denial, Error, NeededAcl};
+use crate::{AclOperation, Denial, Error, NeededAcl, NeededResource};
 
 /// The number of transactional ids that the writers of a principal share.
 const IDS_PER_PRINCIPAL: u32 = 16;
@@ -110,15 +110,14 @@ pub(super) fn writers_partition() -> TopicPartition {
     }
 }
 
-fn explain_denial(error: Error, prefix: &str) -> Error {
-    match error {
-        Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
-            "{reason}; for writers and idempotency keys, the user that writes the records needs \
-             the ACL Read on groups with the prefix {prefix}{GROUP_INFIX} and on the topic {}",
-            writers_topic()
-        ))),
-        error => error,
+/// The only groups in the transactions of writers and idempotency keys are their own.
+fn name_writer_group(mut error: Error) -> Error {
+    if let Error::AccessDenied(Denial::MissingAcl { acl, .. }) = &mut error
+        && let NeededResource::Group(group) = &acl.resource
+    {
+        acl.resource = NeededResource::WriterGroup(group.clone());
     }
+    error
 }
 
 impl TransactionRequest {
@@ -211,7 +210,7 @@ impl Transactions {
             }
         };
         tokio::select! {
-            result = running => result.map_err(|error| explain_denial(error, self.prefix())),
+            result = running => result.map_err(name_writer_group),
             never = recreating => never,
         }
     }

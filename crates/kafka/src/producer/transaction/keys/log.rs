@@ -21,7 +21,7 @@ use super::table::{EntryKeys, KeyTable, Marker, Reading};
 use crate::admin::{Admin, ConfigOwner, TopicSettings};
 use crate::producer::transaction::producer::STEP_TIMEOUT;
 use crate::{
-    Compression, Denial, Error, Kafka, NewRecord, ProducerConfig, ReadPattern, Record,
+    AclOperation, Compression, Error, Kafka, NewRecord, ProducerConfig, ReadPattern, Record,
     RecordReader, RecordWriter, SeekTarget, WantedOffsets,
 };
 
@@ -60,11 +60,6 @@ fn partition_of(lane: LaneId) -> TopicPartition {
 /// Converts an error about the log to one about a request, none of whose records is written.
 fn explain(error: Error) -> Error {
     match error {
-        Error::AccessDenied(reason) => Error::AccessDenied(Denial::Other(format!(
-            "{reason}; for idempotency keys, the node's own Kafka user needs the ACLs Create, \
-             Read, Write and AlterConfigs on the topic {}",
-            topic()
-        ))),
         Error::TopicRefused(reason) => Error::TransactionsUnavailable(format!(
             "the topic {} cannot be created or changed: {}",
             topic(),
@@ -196,11 +191,7 @@ impl KeyLog {
             table.next_offset = 0;
         }
         if table.next_offset < last {
-            let reading = self.read_until(lane, table, last).await;
-            reading.map_err(|error| match error {
-                Error::AccessDenied(_) => error,
-                error => explain(error),
-            })?;
+            self.read_until(lane, table, last).await.map_err(explain)?;
         }
         table.marker = Some(marker);
         Ok(())
@@ -295,7 +286,12 @@ impl KeyLog {
 
     async fn check_topic(&self, admin: &Admin<'_>) -> Result<(), Error> {
         let topics = [topic()];
-        let describing = (self.kafka).describe_topics(&topics, &admin.identity, admin.deadline);
+        let describing = self.kafka.describe_topics_for(
+            AclOperation::Write,
+            &topics,
+            &admin.identity,
+            admin.deadline,
+        );
         match describing.await?.get(&topic()) {
             None => return Err(Error::TopicNotFound(topics.into())),
             Some(count) if *count < PARTITIONS.into() => {

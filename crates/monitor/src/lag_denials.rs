@@ -40,8 +40,8 @@ impl LagDenials {
     }
 }
 
-/// Returns a refusal for each of these groups of which Kafka lists neither the name nor a topic.
-/// For one that `has_login`, the name decides alone: its session has made the group exist.
+/// Returns a refusal for each of these groups that Kafka does not list. Only a request that it logs
+/// could tell a hidden group from one that does not exist.
 pub(crate) async fn find_unlisted(
     admin: &Admin<'_>,
     mut groups: BTreeMap<GroupId, BTreeSet<TopicName>>,
@@ -61,14 +61,17 @@ pub(crate) async fn find_unlisted(
         .list_topics(&admin.identity, admin.deadline)
         .await?;
     for (group, topics) in groups {
-        let acl = if !topics.iter().any(|topic| listed.contains_key(topic)) {
-            NeededAcl::topics(AclOperation::Describe, &topics)
-        } else if has_login(&group) {
+        let acl = if topics.iter().any(|topic| listed.contains_key(topic)) {
             NeededAcl::group(AclOperation::Describe, &group)
         } else {
-            continue;
+            NeededAcl::topics(AclOperation::Describe, &topics)
         };
         let denial = match admin.missing_acl(acl).await {
+            // The operator need not grant anything, if the login only has not reached its new node.
+            Error::AccessDenied(denial) if has_login(&group) => format!(
+                "{denial}, and the login of its session cannot measure it either. After a move, \
+                 that needs the client's next request"
+            ),
             Error::AccessDenied(denial) => format!("{denial}, or that was deleted"),
             error => return Err(error),
         };

@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{TestCluster, eventually, unique};
 
 use super::super::{DEADLINE, kafka};
@@ -55,23 +56,30 @@ async fn a_lag_is_measured_as_the_user_of_a_session_and_is_otherwise_not_known()
         .await;
     }
 
-    let (team, client) = &teams[0];
-    client.delete("worker").await.expect(204);
-    let alert = eventually(DEADLINE, "the lag is not known", async || {
-        let alert = find("alerts", team).await;
-        if alert["kind"] == "backlog_unknown" {
-            Ok(alert)
-        } else {
-            Err(alert)
-        }
-    })
-    .await;
-    let missing = format!("the user {user} lacks the ACL Describe on the topic {team}");
-    assert!(
-        alert["detail"].as_str().unwrap().contains(&missing),
-        "{alert}"
-    );
-    assert_eq!(find("groups", team).await["lag_records"], Value::Null);
+    // The node's own user sees the topic of the second team, but not its group.
+    let visible = Resource::Topic(&teams[1].0);
+    let allowed = kafka.allow(&user, &[AclOperation::Describe], visible).await;
+    allowed.unwrap();
+    for (_, client) in &teams {
+        client.delete("worker").await.expect(204);
+    }
+    for ((team, _), kind) in teams.iter().zip(["topic", "group"]) {
+        let missing = format!(
+            "the user {user} lacks the ACL Describe on the {kind} {team}, or that was deleted"
+        );
+        let alert = eventually(DEADLINE, "the lag is not known", async || {
+            let alert = find("alerts", team).await;
+            let detail = alert["detail"].as_str().unwrap_or_default();
+            if detail.contains(&missing) {
+                Ok(alert)
+            } else {
+                Err(alert)
+            }
+        })
+        .await;
+        assert_eq!(alert["kind"], "backlog_unknown");
+        assert_eq!(find("groups", team).await["lag_records"], Value::Null);
+    }
     let log = std::fs::read_to_string(kafka.brokers()[0].log_file()).unwrap();
     let denied = format!("User:{user} is Denied");
     assert_eq!(log.lines().find(|line| line.contains(&denied)), None);

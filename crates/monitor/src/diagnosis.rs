@@ -56,9 +56,11 @@ pub(crate) struct Symptoms<'a> {
 pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
     let stands_for = seen.not_polled_for.min(seen.no_commit_for);
     // A token that expires between two polls is no fault while Kafka still serves the session.
-    let is_unserved = seen.lacks_kafka || seen.kafka_error.is_some();
+    // After a move, the session cannot even join its group without the login.
+    let is_unserved =
+        seen.lacks_kafka || seen.kafka_error.is_some() || seen.joining_for >= REBALANCE_TIME;
     let (cause, detail) = if seen.lacks_login && is_unserved {
-        let detail = "The session's Kafka login has expired or is missing. It continues when its client polls with a valid token or password.";
+        let detail = "The session's Kafka login has expired, or has not reached its new node. It continues when its client polls with a valid token or password.";
         (Cause::NotPolling, detail.to_owned())
     } else if seen.lacks_kafka {
         let detail = "Kafka is unreachable from the node that runs this session.";
@@ -231,6 +233,20 @@ mod tests {
         let diagnosis = diagnose(&seen).unwrap();
         assert_eq!(diagnosis.cause, Cause::NotPolling);
         assert!(diagnosis.detail.contains("login has expired"));
+    }
+
+    #[test]
+    fn a_moved_session_that_waits_for_its_login_is_not_blamed_on_a_rebalance() {
+        let cause = |lacks_login| {
+            let seen = Symptoms {
+                lacks_login,
+                joining_for: REBALANCE_TIME,
+                ..Symptoms::default()
+            };
+            diagnose(&seen).unwrap().cause
+        };
+        assert_eq!(cause(true), Cause::NotPolling);
+        assert_eq!(cause(false), Cause::Joining);
     }
 
     #[test]

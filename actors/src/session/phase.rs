@@ -11,7 +11,7 @@
 //!   Ending   │ client requests are refused, and rebalances return without partitions
 //!
 //!   (1) A manual assignment waits only for the join of a takeover.
-//!   (2) For a limited time, and not if Kafka refuses the member.
+//!   (2) For a limited time, and not without a Kafka consumer or if Kafka refuses the member.
 //!   (3) Client requests are refused, but the session can still be described.
 //! ```
 //!

@@ -607,8 +607,10 @@ impl SessionActor {
         if !self.phase.has_queued_handover() {
             return None;
         }
-        let awaits_group =
-            self.member.status() != AssignmentStatus::Assigned && self.member.may_join();
+        // A session that waits for its client's login has no Kafka consumer that could join.
+        let awaits_group = self.member.connection().is_some()
+            && self.member.status() != AssignmentStatus::Assigned
+            && self.member.may_join();
         let is_quiet = !self.awaits_delivery_ack() && !awaits_group;
         self.phase
             .take_handover_if(|handover| is_quiet || handover.is_wait_over())

@@ -474,6 +474,19 @@ async fn a_member_without_partitions_waits_for_them_only_once() {
 }
 
 #[tokio::test]
+async fn a_session_that_waits_for_its_login_is_handed_over_without_waiting_for_its_group() {
+    let spec = SessionSpec {
+        kafka_user: Some(sluice_types::KafkaUserName::of_login("ann")),
+        ..spec(false)
+    };
+    let node = SessionFixture::open(mock_broker(1), spec);
+    let distant = Deadline::after(Duration::from_secs(300));
+    let handover = timeout(Duration::from_secs(30), node.session.hand_over(distant)).await;
+    assert!(matches!(handover, Ok(Ok(None))));
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn a_session_waits_for_its_kafka_user_and_reports_that_it_is_missing() {
     let spec = SessionSpec {
         kafka_user: "billing".parse().ok(),

@@ -3,7 +3,7 @@
 //! A record that Kafka refuses aborts its transaction, and a `read_uncommitted` consumer gets the
 //! other records of that transaction again when they are repeated. So a request shares a transaction
 //! only if the settings of its topics allow it, or if Kafka has already accepted such a request.
-//! Any other runs alone. The ACLs of transactions do not include the one to see the settings.
+//! Any other runs alone. A user can lack the ACL to see the settings.
 
 use std::collections::BTreeMap;
 

@@ -66,15 +66,17 @@ pub(crate) async fn find_unlisted(
         } else {
             NeededAcl::topics(AclOperation::Describe, &topics)
         };
-        let denial = match admin.missing_acl(acl).await {
-            // The operator need not grant anything, if the login only has not reached its new node.
-            Error::AccessDenied(denial) if has_login(&group) => format!(
-                "{denial}, and the login of its session cannot measure it either. After a move, \
-                 that needs the client's next request"
-            ),
-            Error::AccessDenied(denial) => format!("{denial}, or that was deleted"),
+        let mut denial = match admin.missing_acl(acl).await {
+            Error::AccessDenied(denial) => format!("{denial}, or that does not exist"),
             error => return Err(error),
         };
+        if has_login(&group) {
+            // Without this, an operator would grant an ACL that the next poll makes unnecessary.
+            denial.push_str(
+                ". The login of its session cannot measure it either: after a move, that needs \
+                 the client's next request",
+            );
+        }
         refusals.insert(group, Error::AccessDenied(Denial::Other(denial)));
     }
     Ok(refusals)

@@ -65,12 +65,12 @@ async fn a_lag_is_measured_as_the_user_of_a_session_and_is_otherwise_not_known()
     }
     for ((team, _), kind) in teams.iter().zip(["topic", "group"]) {
         let missing = format!(
-            "the user {user} lacks the ACL Describe on the {kind} {team}, or that was deleted"
+            "the user {user} lacks the ACL Describe on the {kind} {team}, or that does not exist."
         );
         let alert = eventually(DEADLINE, "the lag is not known", async || {
             let alert = find("alerts", team).await;
             let detail = alert["detail"].as_str().unwrap_or_default();
-            if detail.contains(&missing) {
+            if detail.ends_with(&missing) {
                 Ok(alert)
             } else {
                 Err(alert)

@@ -199,7 +199,7 @@ pub enum WhenBusy {
     /// They do not wait, because they end work.
     Serve,
     /// Like `Serve`, for requests that only finish or commit what their client has received. They
-    /// need no permit on their port, and other requests cannot use up the memory for their bodies.
+    /// need no permit on their port, and wait for memory that other requests cannot use.
     Acknowledge,
 }
 

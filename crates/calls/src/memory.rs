@@ -1,13 +1,14 @@
 //! Limits the memory for request bodies. Produce requests have their own limit,
 //! `limits.produce_buffer_bytes`.
+//!
+//! If there is no memory for its body, an acknowledgement waits, and any other request is refused. An
+//! acknowledgement waits only once, for its whole body, so two of them never wait for each other.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
 
 use sluice_config::LimitSettings;
-use sluice_runtime::{Budget, Reservation};
+use sluice_runtime::{Budget, HeldBytes, Reservation, ResponseBudget};
 use sluice_types::{Limit, PrincipalName};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::problem::{Code, Problem};
 
@@ -19,9 +20,6 @@ pub const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 
 /// The largest arguments of a call. With their defaults, they can be longer than the client's body.
 pub(crate) const MAX_ARGUMENT_BYTES: usize = 2 * MAX_CONTROL_BODY_BYTES;
-
-/// The memory for which the acknowledgements of other nodes wait if their budget is full.
-const RESERVE_BYTES: usize = 2 * MAX_ARGUMENT_BYTES;
 
 /// The size up to which bodies are not counted, so that small requests are always accepted. The
 /// HTTP server reads this much of a body for each connection in any case.
@@ -36,10 +34,9 @@ const MAX_UNCOUNTED_TREE_BYTES: usize = 1024 * KIB;
 pub struct RequestMemory {
     bodies: Budget,
     /// Separate, because other requests keep their bodies for as long as they wait.
-    acknowledgements: Budget,
-    /// See [`RESERVE_BYTES`]. They cannot wait for the budget itself: two nodes could fill theirs with
-    /// acknowledgements for each other.
-    reserve: Arc<Semaphore>,
+    acknowledgements: ResponseBudget,
+    /// Separate too, or two nodes could fill their budgets with acknowledgements for each other.
+    forwarded_acknowledgements: ResponseBudget,
     /// The division of the share of `anonymous` in `bodies` among the addresses of unverified
     /// senders.
     by_address: Budget,
@@ -49,8 +46,8 @@ impl RequestMemory {
     pub fn new(limits: &LimitSettings) -> Self {
         let bodies = Budget::bytes(limits.other_body_bytes());
         Self {
-            acknowledgements: Budget::bytes(limits.other_body_bytes()),
-            reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
+            acknowledgements: ResponseBudget::new(limits.acknowledgement_bytes()),
+            forwarded_acknowledgements: ResponseBudget::new(limits.acknowledgement_bytes()),
             by_address: Budget::bytes(bodies.max_reservation()),
             bodies,
         }
@@ -84,10 +81,7 @@ impl UnverifiedBody {
         let anonymous = PrincipalName::anonymous();
         self.of_address
             .grow_in(share, bytes)
-            .and_then(|()| {
-                self.of_anonymous
-                    .grow(memory, Some(&anonymous), false, bytes)
-            })
+            .and_then(|()| self.of_anonymous.grow(memory, Some(&anonymous), bytes))
             .inspect_err(|_| *self = Self::default())
     }
 }
@@ -104,25 +98,45 @@ fn network_of(address: IpAddr) -> IpAddr {
 pub struct BodyReservation {
     bytes: usize,
     counted: Option<Reservation>,
-    _of_reserve: Option<OwnedSemaphorePermit>,
+    of_acknowledgement: Option<HeldBytes>,
 }
 
 impl BodyReservation {
-    /// Waits for memory for an acknowledgement of at most [`MAX_ARGUMENT_BYTES`] from another node.
-    /// Its body stays there meanwhile, and counts in that node's budget.
+    /// Waits for memory for an acknowledgement from another node, which keeps the body meanwhile.
     pub(crate) async fn for_forwarded_acknowledgement(
         memory: &RequestMemory,
         principal: Option<&PrincipalName>,
         bytes: usize,
     ) -> Self {
         let mut reservation = Self::default();
-        if reservation.grow(memory, principal, true, bytes).is_ok() {
-            return reservation;
-        }
-        let waiting = Arc::clone(&memory.reserve).acquire_many_owned(bytes as u32);
-        Self {
-            _of_reserve: Some(waiting.await.expect("the semaphore is never closed")),
-            ..reservation
+        let budget = &memory.forwarded_acknowledgements;
+        reservation.wait_in(budget, principal, bytes, bytes).await;
+        reservation
+    }
+
+    /// Waits for memory for more bytes of a client's acknowledgement, which has at most `max_bytes`.
+    pub async fn grow_acknowledgement(
+        &mut self,
+        memory: &RequestMemory,
+        principal: Option<&PrincipalName>,
+        bytes: usize,
+        max_bytes: usize,
+    ) {
+        let budget = &memory.acknowledgements;
+        self.wait_in(budget, principal, bytes, max_bytes).await;
+    }
+
+    async fn wait_in(
+        &mut self,
+        budget: &ResponseBudget,
+        principal: Option<&PrincipalName>,
+        bytes: usize,
+        max_bytes: usize,
+    ) {
+        self.bytes += bytes;
+        if self.bytes > MAX_UNCOUNTED_BYTES && self.of_acknowledgement.is_none() {
+            let share = budget.waiting_share(principal);
+            self.of_acknowledgement = Some(share.hold(max_bytes as u64).await);
         }
     }
 
@@ -134,18 +148,14 @@ impl BodyReservation {
         &mut self,
         memory: &RequestMemory,
         principal: Option<&PrincipalName>,
-        is_acknowledgement: bool,
         bytes: usize,
     ) -> Result<(), Problem> {
-        let budget = if is_acknowledgement {
-            &memory.acknowledgements
-        } else {
-            &memory.bodies
-        };
-        self.grow_in(|| budget.of(principal), bytes)
+        self.grow_in(|| memory.bodies.of(principal), bytes)
     }
 
-    /// Like [`grow`](Self::grow), for the tree of a JSON body that is about to be parsed.
+    /// Like [`grow`](Self::grow), for the tree of a JSON body that is about to be parsed. That of an
+    /// acknowledgement is not counted: it must not wait a second time, and its tree is dropped before the
+    /// HTTP worker parses another.
     ///
     /// # Errors
     /// 413 if it can never fit, otherwise as [`grow`](Self::grow).
@@ -167,7 +177,10 @@ impl BodyReservation {
             );
             return Err(Problem::new(Code::BodyTooLarge, detail).with("limit", limit));
         }
-        self.grow(memory, principal, is_acknowledgement, bytes)
+        if is_acknowledgement {
+            return Ok(());
+        }
+        self.grow(memory, principal, bytes)
     }
 
     /// Looks up the share only for a body that is large enough to count, because that takes a lock.
@@ -197,43 +210,73 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_forwarded_acknowledgement_waits_for_memory_that_only_others_of_its_kind_hold() {
-        const BYTES: usize = 1 << 20;
-        let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
-        let budget = memory.acknowledgements.clone();
-        let _of_own_clients = budget.force_reserve(memory.acknowledgements.limit());
-        let forwarded = || BodyReservation::for_forwarded_acknowledgement(&memory, None, BYTES);
-        let mut served = Vec::from_iter(from_fn(|| forwarded().now_or_never()).take(100));
-        assert_eq!(served.len(), RESERVE_BYTES / BYTES);
+    const MIB: usize = 1 << 20;
 
-        let mut waiting = pin!(forwarded());
-        assert!(waiting.as_mut().now_or_never().is_none());
-        served.pop();
-        assert!(waiting.now_or_never().is_some());
+    /// Receives the body of a client's acknowledgement in parts.
+    async fn acknowledge(
+        memory: &RequestMemory,
+        principal: Option<&PrincipalName>,
+        bytes: usize,
+    ) -> BodyReservation {
+        let mut body = BodyReservation::default();
+        for _ in 0..4 {
+            body.grow_acknowledgement(memory, principal, bytes / 4, bytes)
+                .await;
+        }
+        body
+    }
+
+    #[test]
+    fn an_acknowledgement_waits_only_for_large_ones_of_its_own_kind() {
+        let limits = sluice_config::Config::for_tests().limits;
+        let memory = RequestMemory::new(&limits);
+        let billing: PrincipalName = "billing".parse().unwrap();
+        let shop: PrincipalName = "shop".parse().unwrap();
+        let share = limits.acknowledgement_bytes() as usize / 2;
+        let of_client = || acknowledge(&memory, Some(&billing), MIB);
+        let forwarded =
+            || BodyReservation::for_forwarded_acknowledgement(&memory, Some(&billing), MIB);
+
+        let mut of_clients = Vec::from_iter(from_fn(|| of_client().now_or_never()).take(100));
+        let mut of_nodes = Vec::from_iter(from_fn(|| forwarded().now_or_never()).take(100));
+        assert_eq!(of_clients.len(), share / MIB);
+        assert_eq!(of_nodes.len(), share / MIB);
+
+        let mut client_waits = pin!(of_client());
+        let mut node_waits = pin!(forwarded());
+        assert!(client_waits.as_mut().now_or_never().is_none());
+        assert!(node_waits.as_mut().now_or_never().is_none());
+        let small = acknowledge(&memory, Some(&billing), MAX_UNCOUNTED_BYTES);
+        assert!(small.now_or_never().is_some());
+        let of_other = acknowledge(&memory, Some(&shop), MIB);
+        assert!(of_other.now_or_never().is_some());
+
+        of_nodes.pop();
+        assert!(node_waits.now_or_never().is_some());
+        of_clients.pop();
+        assert!(client_waits.now_or_never().is_some());
     }
 
     #[test]
     fn large_bodies_leave_capacity_for_small_ones_for_acknowledgements_and_for_other_principals() {
         let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
-        let whole = |principal: Option<&str>, is_acknowledgement, bytes: usize| {
+        let whole = |principal: Option<&str>, bytes: usize| {
             let principal = principal.map(|name| name.parse().unwrap());
             let mut body = BodyReservation::default();
             for part in [bytes / 2, bytes - bytes / 2] {
-                body.grow(&memory, principal.as_ref(), is_acknowledgement, part)
-                    .ok()?;
+                body.grow(&memory, principal.as_ref(), part).ok()?;
             }
             Some(body)
         };
         let fill = |principal| {
-            let bodies = (0..100).filter_map(|_| whole(principal, false, 1 << 20));
+            let bodies = (0..100).filter_map(|_| whole(principal, 1 << 20));
             bodies.collect::<Vec<_>>()
         };
         let held = [Some("billing"), Some("shop"), None].map(fill);
         assert_eq!(held.each_ref().map(Vec::len), [32, 16, 16]);
-        assert!(whole(None, false, MAX_UNCOUNTED_BYTES + 1).is_none());
-        assert!(whole(None, false, MAX_UNCOUNTED_BYTES).is_some());
-        assert!(whole(Some("billing"), true, 1 << 20).is_some());
+        assert!(whole(None, MAX_UNCOUNTED_BYTES + 1).is_none());
+        assert!(whole(None, MAX_UNCOUNTED_BYTES).is_some());
+        assert!(acknowledge(&memory, None, MIB).now_or_never().is_some());
         drop(held);
         assert_eq!(memory.bodies.used(), 0);
     }

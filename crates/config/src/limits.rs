@@ -72,10 +72,15 @@ impl LimitSettings {
     /// The memory of an open connection that has no large request or response.
     pub const CONNECTION_BYTES: u64 = 16 << 10;
 
-    /// Returns the budget for the bodies of requests that write no records. Acknowledgements have a
-    /// second one.
+    /// Returns the budget for the bodies of requests that are neither writes nor acknowledgements.
     pub fn other_body_bytes(&self) -> u64 {
         self.memory_bytes / 64
+    }
+
+    /// Returns the budget for the bodies of acknowledgements from clients, and that for those from other
+    /// nodes.
+    pub fn acknowledgement_bytes(&self) -> u64 {
+        self.memory_bytes / 128
     }
 
     pub(crate) fn schema_cache_bytes(&self) -> u64 {
@@ -136,7 +141,8 @@ impl LimitSettings {
             self.inflight_response_bytes,
             self.stream_buffer_bytes,
             self.queue_bytes,
-            2 * self.other_body_bytes(),
+            self.other_body_bytes(),
+            2 * self.acknowledgement_bytes(),
             if has_schemas { schemas } else { 0 },
             self.client_connection_bytes(),
             self.peer_connection_bytes(),

@@ -1,4 +1,5 @@
-//! Limits the memory for responses that are being sent to clients.
+//! Limits the memory for responses that are being sent to clients. The bodies of acknowledgements also
+//! have such budgets, because they must wait for capacity.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;

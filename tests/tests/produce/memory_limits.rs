@@ -146,7 +146,7 @@ async fn bodies_that_do_not_come_to_an_end_take_a_bounded_memory_and_keep_nobody
     // This node has no Kafka: port 1 refuses connections.
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
     let client = node.client();
-    let path = "/api/consumers/c/commit";
+    let path = "/api/consumers/c/consume";
     let part = format!("{{\"cursor\":\"{}", "x".repeat(MIB - 100));
     let before = node.rss_bytes();
     let whole = format!("{part}\"}}");
@@ -182,4 +182,32 @@ async fn bodies_that_do_not_come_to_an_end_take_a_bounded_memory_and_keep_nobody
         large().await.status() != Some(429)
     })
     .await;
+}
+
+/// The other clients never send the rest of their commits, which declare more than the node's memory for them.
+#[tokio::test]
+async fn a_large_commit_waits_for_memory_and_a_small_one_passes() {
+    // This node has no Kafka: port 1 refuses connections.
+    let node = TestNode::builder().bootstrap("127.0.0.1:1");
+    let node = node.env("SLUICE_LIMITS__MEMORY_BYTES", "512MiB");
+    let node = node.start().await;
+    let client = node.client();
+    let path = "/api/consumers/c/commit";
+    let padding = " ".repeat(40 << 10);
+    let mut held = Vec::new();
+    for _ in 0..200 {
+        let mut connection = RawConnection::open(&client).await;
+        connection.post_partial(path, &padding, MIB).await;
+        held.push(connection);
+    }
+
+    let offsets = json!({"offsets": {"t": {"0": 1}}});
+    let body = format!("{offsets}{padding}");
+    let mut large = RawConnection::open(&client).await;
+    large.post_partial(path, &body, body.len()).await;
+    let small = client.commit("c", offsets).await;
+    small.expect_problem(404, "consumer_not_found");
+
+    drop(held);
+    assert_eq!(large.read_response().await["code"], "consumer_not_found");
 }

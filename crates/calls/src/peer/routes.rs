@@ -140,8 +140,6 @@ pub struct IncomingCall<'a> {
     pub(super) entry_node: NodeName,
     pub(super) received_at: Instant,
     pub(super) when_busy: WhenBusy,
-    /// Whether it is a command to a queue.
-    pub(super) is_command: bool,
     pub(super) permit: &'a dyn CallPermit,
 }
 
@@ -277,15 +275,12 @@ impl IncomingCall<'_> {
             return Err(body_too_large(MAX_ARGUMENT_BYTES));
         }
         let memory = &self.node.request_memory;
-        // A command has passed its principal's share on the entry node. One owner gets the commands
-        // of all nodes, so a share here would refuse them while half the memory is free.
-        let principal = principal.filter(|_| !self.is_command);
         if self.when_busy == WhenBusy::Acknowledge {
             let waiting = BodyReservation::for_forwarded_acknowledgement(memory, principal, bytes);
             return Ok(waiting.await);
         }
         let mut reservation = BodyReservation::default();
-        reservation.grow(memory, principal, false, bytes)?;
+        reservation.grow(memory, principal, bytes)?;
         Ok(reservation)
     }
 

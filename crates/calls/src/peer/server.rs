@@ -206,7 +206,6 @@ impl<S: Deref<Target = LocalNode> + 'static> PeerService<S> {
             entry_node: request.sender,
             received_at: request.received_at,
             when_busy: route.when_busy,
-            is_command: route.is_command,
             permit,
         };
         match route.handler {

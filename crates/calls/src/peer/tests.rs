@@ -37,7 +37,6 @@ const PADDING_BYTES: usize = 1 << 20;
 async fn read_large_call(
     owner: &LocalNode,
     when_busy: WhenBusy,
-    is_command: bool,
     record_bytes: Option<usize>,
 ) -> Result<CallBody<u8>, Code> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -67,7 +66,6 @@ async fn read_large_call(
         entry_node: call.sender,
         received_at: call.received_at,
         when_busy,
-        is_command,
         permit: &Unlimited,
     };
     let caller = Caller::for_tests("billing", "write = ['*']");
@@ -81,7 +79,7 @@ async fn read_large_call(
 async fn the_arguments_of_open_calls_cannot_exceed_the_memory_of_their_owner() {
     let owner = LocalNode::for_tests();
     let limit = owner.config.limits.other_body_bytes() as usize;
-    let read = |when_busy| read_large_call(&owner, when_busy, false, None);
+    let read = |when_busy| read_large_call(&owner, when_busy, None);
     let mut open = Vec::new();
     let refusal = loop {
         match read(WhenBusy::Serve).await {
@@ -98,24 +96,10 @@ async fn the_arguments_of_open_calls_cannot_exceed_the_memory_of_their_owner() {
 }
 
 #[tokio::test(flavor = "local")]
-async fn an_owner_accepts_the_commands_of_a_principal_that_has_used_its_share() {
-    let owner = LocalNode::for_tests();
-    let limit = owner.config.limits.other_body_bytes() as usize;
-    let read = |is_command| read_large_call(&owner, WhenBusy::Serve, is_command, None);
-    let mut open = Vec::new();
-    while let Ok(call) = read(false).await {
-        open.push(call);
-        assert!(open.len() * PADDING_BYTES <= limit / 2);
-    }
-
-    read(true).await.unwrap();
-}
-
-#[tokio::test(flavor = "local")]
 async fn attached_records_count_in_the_produce_budget_of_their_owner() {
     let owner = LocalNode::for_tests();
 
-    let reading = read_large_call(&owner, WhenBusy::Serve, false, Some(PADDING_BYTES));
+    let reading = read_large_call(&owner, WhenBusy::Serve, Some(PADDING_BYTES));
     let attached = reading.await.unwrap().attached.unwrap();
 
     assert_eq!(attached.json.len(), PADDING_BYTES);

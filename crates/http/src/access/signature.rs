@@ -40,7 +40,7 @@ pub(crate) async fn identify_signer(
     let proxies = &state.recorder.trusted_proxies;
     let sender = (http.peer_addr()).map(|connected| proxies.client_address(connected, headers));
     let mut buffered = state.guarded.produce_budget().of(None).begin();
-    let reserve = |bytes: usize| {
+    let reserve = async |bytes: usize| {
         if is_enforced {
             unverified.grow(memory, sender, bytes)
         } else {

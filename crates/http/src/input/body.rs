@@ -63,6 +63,10 @@ pub async fn parse_body<T: Send + 'static>(
         .unwrap_or_else(|error| Err(Problem::internal(error.to_string())))
 }
 
+pub(crate) fn declared_length(headers: &HeaderMap) -> Option<usize> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
 /// Reads a whole body, and calls `reserve` before it keeps more bytes in memory.
 ///
 /// If the length of the body is declared, this reserves twice the bytes that have arrived. It does
@@ -76,19 +80,16 @@ pub(crate) async fn read_body_reserving(
     payload: &mut Payload,
     headers: &HeaderMap,
     limit: usize,
-    mut reserve: impl FnMut(usize) -> Result<(), Problem>,
+    mut reserve: impl AsyncFnMut(usize) -> Result<(), Problem>,
 ) -> Result<Bytes, Problem> {
-    let content_length = headers
-        .get(CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    if content_length.is_some_and(|length| length > limit as u64) {
+    let content_length = declared_length(headers);
+    if content_length.is_some_and(|length| length > limit) {
         // With `Expect: 100-continue`, the client would send the body only for this.
         if !headers.contains_key(EXPECT) {
             discard_rest(payload, limit).await;
         }
         return Err(body_too_large(limit));
     }
-    let content_length = content_length.and_then(|length| usize::try_from(length).ok());
     let mut received = 0;
     let mut reserved = 0;
     let mut first_chunk: Option<Bytes> = None;
@@ -103,7 +104,7 @@ pub(crate) async fn read_body_reserving(
         if received > reserved {
             let wanted = (2 * received).max(MIN_RESERVED_BYTES);
             let needed = wanted.min(content_length.unwrap_or(0)).max(received);
-            if let Err(problem) = reserve(needed - reserved) {
+            if let Err(problem) = reserve(needed - reserved).await {
                 drop((first_chunk, buffer));
                 discard_rest(payload, limit).await;
                 return Err(problem);
@@ -166,7 +167,7 @@ mod tests {
     async fn a_truncated_body_is_reported_without_the_http_servers_message() {
         let pieces = stream::iter([Ok(Bytes::from("{")), Err(PayloadError::Incomplete(None))]);
         let mut payload = Payload::from(pieces.boxed_local());
-        let problem = read_body_reserving(&mut payload, &HeaderMap::new(), 100, |_| Ok(()))
+        let problem = read_body_reserving(&mut payload, &HeaderMap::new(), 100, async |_| Ok(()))
             .await
             .unwrap_err();
         assert_eq!(problem.code, Code::MalformedJson);
@@ -188,9 +189,9 @@ mod tests {
             let content_length = content_length.map(|length| (CONTENT_LENGTH, length.into()));
             let headers = content_length.into_iter().collect();
             let mut reserved = Vec::new();
-            let reserve = |bytes| {
+            let reserve = async |bytes: usize| {
                 reserved.push(bytes);
-                Ok(())
+                Ok::<_, Problem>(())
             };
             let limit = 16 << 20;
             let read = read_body_reserving(&mut payload, &headers, limit, reserve);

@@ -27,7 +27,9 @@ use tracing::Span;
 use crate::api_definition::Dialect;
 use crate::connection::SendState;
 use crate::connection::usage::RequestPermit;
-use crate::input::body::{DecodedBody, check_content_type, json_text, read_body_reserving};
+use crate::input::body::{
+    DecodedBody, check_content_type, declared_length, json_text, read_body_reserving,
+};
 use crate::input::charset::Charset;
 use crate::input::decompress::BodyCodec;
 use crate::input::{FieldErrors, Fields, json, parse_path_topic};
@@ -302,7 +304,16 @@ impl RequestContext {
         let memory = &self.state.request_memory;
         let principal = self.caller().sharing_principal();
         let is_acknowledgement = self.route.is_acknowledgement();
-        let reserve = |bytes| reservation.grow(memory, principal, is_acknowledgement, bytes);
+        let max_bytes = declared_length(self.headers()).unwrap_or(limit);
+        let reserve = async |bytes: usize| {
+            if is_acknowledgement {
+                let waiting = reservation.grow_acknowledgement(memory, principal, bytes, max_bytes);
+                waiting.await;
+                Ok(())
+            } else {
+                reservation.grow(memory, principal, bytes)
+            }
+        };
         let body = self.receive_body(payload, limit, reserve).await?;
         if body.is_empty() {
             return Ok(None);
@@ -359,7 +370,7 @@ impl RequestContext {
         let budget = self.state.guarded.produce_budget();
         let principal = self.routed.caller().sharing_principal();
         let mut buffered_bytes = budget.of(principal).begin();
-        let reserve = |bytes: usize| {
+        let reserve = async |bytes: usize| {
             buffered_bytes.try_grow(bytes as u64).map_err(|_| {
                 // The rest of the body is read and discarded. Meanwhile, other requests can use its
                 // memory.
@@ -456,7 +467,7 @@ impl RequestContext {
         &self,
         mut payload: Payload,
         limit: usize,
-        reserve: impl FnMut(usize) -> Result<(), Problem>,
+        reserve: impl AsyncFnMut(usize) -> Result<(), Problem>,
     ) -> Result<Bytes, Problem> {
         let reading = read_body_reserving(&mut payload, self.headers(), limit, reserve);
         let body = timeout_at(self.times.client_deadline, reading)

@@ -1,7 +1,4 @@
 //! Describes the sender of a request and the sender's rights.
-//!
-//! The rules allow a Kafka login everything, and only Kafka knows its ACLs. So nothing here says that a
-//! caller with a Kafka user may see a topic, group or queue: the methods `rules_*` only rule names out.
 
 use std::mem;
 use std::sync::Arc;
@@ -15,8 +12,8 @@ use sluice_types::{
 
 use super::decisions::{DecisionSubject, Decisions};
 use crate::{
-    CredentialKind, Grant, Identity, KeyHash, Mode, RequiredRights, RoleList, Rules, TopicBounds,
-    Validity,
+    CredentialKind, Grant, Identity, KeyHash, Mode, RequiredRights, RoleList, Rules, RulesOnly,
+    TopicBounds, Validity,
 };
 
 /// The sender of an HTTP request in access checks. Clones are cheap, and share the
@@ -249,7 +246,7 @@ impl Caller {
         };
         for topic in topics
             .iter()
-            .filter(|topic| self.rules_refuse_reading(topic))
+            .filter(|topic| RulesOnly(self).refuse_reading(topic))
         {
             for required in identity.rights().filters(topic) {
                 let of_topic = filter.required.entry(topic.clone()).or_default();
@@ -259,11 +256,10 @@ impl Caller {
         filter
     }
 
-    /// Returns whether the rules hide a topic, because the caller may not read, write or manage it.
-    pub fn rules_hide_topic(&self, topic: &TopicName) -> bool {
-        self.rules_hide_records(topic)
-            && !self.can_write(topic)
-            && !self.is_allowed(|identity| identity.rights().can_manage_topic(topic))
+    /// Returns what the rules say without Kafka's ACLs. `clippy.toml` forbids this method, so that only
+    /// the checks that also ask Kafka, and decisions that show no name, can use it.
+    pub fn rules_only(&self) -> RulesOnly<'_> {
+        RulesOnly(self)
     }
 
     /// Returns how far the caller may go with the topics that it manages; `None` if it has no bounds.
@@ -274,36 +270,11 @@ impl Caller {
         is_bounded.then(|| rights.topic_bounds())
     }
 
-    /// Returns whether the rules hide every record of a topic.
-    pub fn rules_hide_records(&self, topic: &TopicName) -> bool {
-        !self.is_allowed(|identity| {
-            let rights = identity.rights();
-            rights.can_read(topic) || rights.filters(topic).next().is_some()
-        })
-    }
-
-    /// Returns whether the rules refuse reading a topic without a filter.
-    pub fn rules_refuse_reading(&self, topic: &TopicName) -> bool {
-        !self.is_allowed(|identity| identity.rights().can_read(topic))
-    }
-
-    /// Returns whether the caller may write to a topic. Unlike [`check`](Self::check), this reports
-    /// nothing.
-    pub fn can_write(&self, topic: &TopicName) -> bool {
-        self.is_allowed(|identity| identity.rights().can_write(topic))
-    }
-
-    /// Returns whether the rules refuse one of these rights. Unlike [`check`](Self::check), this reports
-    /// nothing.
-    pub fn rules_refuse(&self, required: &RequiredRights<'_>) -> bool {
-        !self.is_allowed(|identity| identity.rights().missing(required).is_empty())
-    }
-
     /// Returns whether the caller is sure to have all of these rights. It is not if the ACLs of its Kafka
     /// user also decide about one of them.
     pub fn is_granted(&self, required: &RequiredRights<'_>) -> bool {
         let needs_acls = self.kafka_user().is_some() && required.has_kafka_resource();
-        !needs_acls && !self.rules_refuse(required)
+        !needs_acls && !RulesOnly(self).refuse(required)
     }
 
     /// Returns whether there can be a topic to which the caller may write.
@@ -340,7 +311,7 @@ impl Caller {
 
     /// Returns the decision of the rules. Without rules, and while they are only observed,
     /// everything is allowed.
-    fn is_allowed(&self, decide: impl FnOnce(&Identity) -> bool) -> bool {
+    pub(crate) fn is_allowed(&self, decide: impl FnOnce(&Identity) -> bool) -> bool {
         let Some(Restricted { identity, mode, .. }) = &self.restricted else {
             return true;
         };

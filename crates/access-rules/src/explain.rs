@@ -279,7 +279,8 @@ deny = ["payments.cards"]
             let file = format!("[principal.billing]\nroles = ['r']\n[role.r]\n{role}");
             let rules = Rules::parse(&file).unwrap();
             let caller = crate::Caller::for_tests("billing", role);
-            assert_eq!(!caller.rules_hide_records(&topic), is_allowed, "{role}");
+            let is_hidden = crate::RulesOnly(&caller).hide_records(&topic);
+            assert_eq!(!is_hidden, is_allowed, "{role}");
             let explanation = rules.explain(&billing(), &Right::Read(topic.clone()));
             let grants = matches!(
                 explanation,

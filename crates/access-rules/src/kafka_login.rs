@@ -198,7 +198,7 @@ mod tests {
     use sluice_types::{CredentialKind, TopicName};
 
     use super::*;
-    use crate::{Caller, IdentifiedSender, RequiredRights};
+    use crate::{Caller, IdentifiedSender, RequiredRights, RulesOnly};
 
     fn alice(rules: &Rules) -> Option<Caller> {
         let sender = IdentifiedSender {
@@ -239,7 +239,7 @@ mod tests {
             ..RequiredRights::default()
         };
         let login = alice(&Rules::of_kafka_logins()).unwrap();
-        assert!(!login.rules_refuse(&reading));
+        assert!(!RulesOnly(&login).refuse(&reading));
         assert!(!login.is_granted(&reading));
         let without_user = Caller::for_tests("billing", "read = ['orders']");
         assert!(without_user.is_granted(&reading));
@@ -257,9 +257,9 @@ mod tests {
             let rules = Rules::parse(&text).unwrap().with_kafka_logins().unwrap();
             let caller = alice(&rules).unwrap();
             let allowed = [
-                !caller.rules_refuse_reading(&orders),
-                !caller.rules_refuse_reading(&cards),
-                caller.can_write(&orders),
+                !RulesOnly(&caller).refuse_reading(&orders),
+                !RulesOnly(&caller).refuse_reading(&cards),
+                !RulesOnly(&caller).refuse_writing(&orders),
             ];
             assert_eq!(allowed, expected, "{role}");
             assert_eq!(caller.kafka_user(), Some(&KafkaUserName::of_login("alice")));

@@ -42,8 +42,9 @@ impl SubjectRights for CallerRights {
             let topics = subjects
                 .iter()
                 .filter_map(|subject| topic_of_subject(subject));
-            let topics: BTreeSet<TopicName> =
-                topics.filter(|it| !caller.rules_hide_records(it)).collect();
+            #[expect(clippy::disallowed_methods, reason = "Kafka is asked below")]
+            let rules = caller.rules_only();
+            let topics: BTreeSet<TopicName> = topics.filter(|it| !rules.hide_records(it)).collect();
             if !caller.has_kafka_login() {
                 return Ok(!topics.is_empty());
             }

@@ -65,7 +65,7 @@ impl<'a> TopicAdmin<'a> {
     pub(crate) fn new(request: &'a RequestContext, topic: &'a TopicName) -> Result<Self, Problem> {
         let caller = request.caller();
         let settings = &request.state().config.access;
-        if caller.rules_refuse(&managing_rights(topic)) {
+        if caller.check(&managing_rights(topic)).is_err() {
             return Err(Problem::internal(
                 "the required rights of a request leave out the topic that it manages",
             ));

@@ -12,6 +12,7 @@ use sluice_kafka::admin::{
 use sluice_kafka::client::LogBounds;
 use sluice_types::{AdminRight, Offsets};
 
+use crate::admin::scope::HiddenTopics;
 use crate::precondition::with_etag;
 use crate::prelude::*;
 use crate::topic_admin::{TopicAdmin, managing_rights, topic_etag};
@@ -53,22 +54,19 @@ fn describe_partition(
 
 struct Describe {
     topic: TopicName,
-    is_hidden: bool,
+    hidden: HiddenTopics,
 }
 
 impl Input for Describe {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         request.check_no_query()?;
-        let is_hidden = topic.is_reserved() || request.caller().rules_hide_topic(&topic);
-        Ok(Self { topic, is_hidden })
+        let hidden = HiddenTopics::for_description(request.caller(), Some(&topic));
+        Ok(Self { topic, hidden })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            read: self.is_hidden.then_some(&self.topic).into_iter().collect(),
-            ..RequiredRights::default()
-        }
+        self.hidden.add_to(RequiredRights::default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Keeps handlers from reading and writing topics without a check of the caller's rights.
 
-use sluice_access_rules::{Caller, RequiredRights};
+use sluice_access_rules::{Caller, RequiredRights, RulesOnly};
 use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::{Keys, Transactions};
 use sluice_kafka::{LagRequest, ProducerTotals, Producers, TopicReader};
@@ -18,13 +18,23 @@ pub struct Guarded {
     pub(crate) topic_streams: TopicStreams,
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "these parts use Kafka as the caller's user"
+)]
+fn rules(caller: &Caller) -> RulesOnly<'_> {
+    caller.rules_only()
+}
+
 impl Guarded {
     pub fn producers(&self, caller: &Caller, topic: &TopicName) -> Option<&Producers> {
-        caller.can_write(topic).then_some(&self.producers)
+        (!rules(caller).refuse_writing(topic)).then_some(&self.producers)
     }
 
     pub fn transactions(&self, caller: &Caller, topics: &[&TopicName]) -> Option<&Transactions> {
-        let can_write = topics.iter().all(|topic| caller.can_write(topic));
+        let can_write = topics
+            .iter()
+            .all(|topic| !rules(caller).refuse_writing(topic));
         can_write.then_some(&self.transactions)
     }
 
@@ -37,7 +47,7 @@ impl Guarded {
         caller: &Caller,
         required: &RequiredRights<'_>,
     ) -> Option<&TopicStreams> {
-        (!caller.rules_refuse(required)).then_some(&self.topic_streams)
+        (!rules(caller).refuse(required)).then_some(&self.topic_streams)
     }
 
     /// See [`TopicReader::group_lag`]. It needs no right to read, because it returns nothing of a record.

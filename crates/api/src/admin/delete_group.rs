@@ -75,11 +75,7 @@ async fn delete(
     }
     if checks_topics && let Some(remembered) = &remembered {
         let topics = Vec::from_iter(remembered.partitions.topics().keys());
-        // The rules must allow reading. For the Kafka user, `Describe` is enough.
-        let is_refused = topics
-            .iter()
-            .any(|topic| request.caller().rules_refuse_reading(topic));
-        if is_refused || !scope.may_describe_all(topics).await? {
+        if !scope.may_delete_offsets(request.caller(), topics).await? {
             return Err(unreadable_topic());
         }
     }
@@ -88,10 +84,10 @@ async fn delete(
         admin.require_group_acl(&id, GroupAcl::Delete).await?;
     }
     if !described.is_empty() && checks_topics {
-        require_all_topics(request, &id).await?;
+        require_all_topics(request, &scope, &id).await?;
     }
     // Kafka's request takes no precondition, so this is the last step before it.
-    check_precondition(request, &scope, &id, &precondition).await?;
+    check_precondition(&scope, &id, &precondition).await?;
     if !described.is_empty() {
         let deleted = admin.delete_group(id.clone()).await;
         deleted.map_err(|error| match error {
@@ -110,7 +106,6 @@ async fn delete(
 }
 
 async fn check_precondition(
-    request: &RequestContext,
     scope: &Scope,
     id: &GroupId,
     precondition: &Precondition,
@@ -118,9 +113,8 @@ async fn check_precondition(
     if !precondition.is_given() {
         return Ok(());
     }
-    let monitor = &request.state().monitor;
-    let offsets = monitor.committed_offsets(id, &scope.reading_of(id)).await?;
-    if precondition.holds_for(Some(&group_etag(scope, &offsets))) {
+    let (offsets, _) = scope.offsets(id).await?;
+    if precondition.holds_for(Some(&group_etag(&offsets))) {
         return Ok(());
     }
     let cause = "The offsets of the group have changed since you read them.";
@@ -160,13 +154,15 @@ fn has_members() -> Problem {
 }
 
 /// Protects the offsets of others who share the group. The error must not name their topics.
-async fn require_all_topics(request: &RequestContext, id: &GroupId) -> Result<(), Problem> {
+async fn require_all_topics(
+    request: &RequestContext,
+    scope: &Scope,
+    id: &GroupId,
+) -> Result<(), Problem> {
     let shown = committed_topics(&request.admin(), id).await?;
     let of_node = topics_shown_to_node(request, id).await?;
-    let is_refused = shown
-        .iter()
-        .any(|topic| request.caller().rules_refuse_reading(topic));
-    if !is_refused && of_node.is_subset(&shown) {
+    let topics = Vec::from_iter(&shown);
+    if of_node.is_subset(&shown) && scope.may_delete_offsets(request.caller(), topics).await? {
         return Ok(());
     }
     Err(unreadable_topic())

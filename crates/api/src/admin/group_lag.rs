@@ -8,7 +8,7 @@ use sluice_kafka::{AclOperation, LagRequest, NeededAcl, NeededResource};
 use sluice_types::Offsets;
 
 use super::groups::group_in_path;
-use super::scope::{Scope, serve_scoped_or_open};
+use super::scope::{HiddenTopics, Scope, serve_scoped_or_open};
 use crate::prelude::*;
 
 operation! {
@@ -32,8 +32,7 @@ operation! {
 struct MeasuredGroup {
     id: GroupId,
     topics: Option<BTreeSet<TopicName>>,
-    /// The topics of the request that a team may not read at all.
-    hidden: Vec<TopicName>,
+    hidden: HiddenTopics,
     port: PortKind,
 }
 
@@ -44,23 +43,18 @@ impl Input for MeasuredGroup {
         let query = Fields::<GroupLagQuery>::from_query(query, errors).parse()?;
         let topics = query.topics.map(|topics| topics.0);
         let scope = Scope::under_any_rules(request);
-        let hidden = topics
-            .iter()
-            .flatten()
-            .filter(|it| !scope.may_ask_kafka_about(it));
+        let hidden = HiddenTopics::for_lag(&scope, topics.iter().flatten());
         Ok(Self {
             id,
-            hidden: hidden.cloned().collect(),
+            hidden,
             topics,
             port: request.port(),
         })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            read: self.hidden.iter().collect(),
-            ..Scope::rights_for_group(self.port, &self.id)
-        }
+        self.hidden
+            .add_to(Scope::rights_for_group(self.port, &self.id))
     }
 }
 
@@ -107,20 +101,16 @@ async fn known_topics(
     let ownership = &request.state().ownership;
     let matching = ownership.topics_matched_by_group(group, request.caller(), admin.deadline);
     topics.extend(matching.await?);
-    topics.retain(|topic| scope.may_ask_kafka_about(topic));
-    if !topics.is_empty() {
-        // A topic of a recent session may have been deleted.
-        let existing = match admin.partitions(topics.into_iter().collect()).await {
-            // Kafka's refusal would name a topic that neither the request nor Kafka has named.
-            Err(sluice_kafka::Error::AccessDenied(_)) => {
-                let topic = NeededResource::TopicOfGroup(group.clone());
-                let acl = NeededAcl::new(AclOperation::Describe, topic);
-                return Err(admin.missing_acl(acl).await.into());
-            }
-            existing => existing?,
-        };
-        topics = existing.into_keys().collect();
-    }
+    // A topic of a recent session may have been deleted.
+    let topics = match scope.existing_topics(request, topics).await {
+        // Kafka's refusal would name a topic that neither the request nor Kafka has named.
+        Err(sluice_kafka::Error::AccessDenied(_)) => {
+            let topic = NeededResource::TopicOfGroup(group.clone());
+            let acl = NeededAcl::new(AclOperation::Describe, topic);
+            return Err(admin.missing_acl(acl).await.into());
+        }
+        existing => existing?,
+    };
     if topics.is_empty() {
         let detail = "The group has no offsets and no recent session, so its topics are not known. Name them in `topics`.";
         return Err(Problem::new(Code::GroupNotFound, detail));

@@ -10,7 +10,7 @@ use sluice_kafka::admin::MemberDescription;
 use sluice_types::Offsets;
 
 use super::Query;
-use super::scope::{Scope, serve_scoped};
+use super::scope::{Scope, lists, serve_scoped};
 use super::topic_readers::topic_readers;
 use crate::precondition::entity_tag;
 use crate::prelude::*;
@@ -43,16 +43,9 @@ pub(super) async fn usable_groups(request: &RequestContext) -> Result<Vec<GroupI
             "other machines can reach this admin port, and no access rules are enforced".to_owned(),
         );
     }
-    let listed = request.admin().list_groups().await;
+    let listed = lists::groups(request).await;
     let mut groups = listed.map_err(|error| error.to_string())?;
-    groups.retain(|id| {
-        let required = RequiredRights {
-            group: Some(id),
-            ..RequiredRights::default()
-        };
-        let is_own = request.state().queues.uses_group(id) || request.is_reserved_group(id);
-        !is_own && !request.caller().rules_refuse(&required)
-    });
+    groups.retain(|id| !request.state().queues.uses_group(id));
     Ok(groups)
 }
 
@@ -165,13 +158,11 @@ pub(super) fn group_in_path(request: &RequestContext) -> Result<GroupId, Problem
     parse_text(&name).map_err(|message| invalid_field("group", message))
 }
 
-/// Returns the entity tag of a group with these committed offsets.
-pub(super) fn group_etag(scope: &Scope, offsets: &Offsets) -> String {
+/// Returns the entity tag of a group with these [offsets](Scope::offsets).
+pub(super) fn group_etag(offsets: &Offsets) -> String {
     let mut checksum = crc32fast::Hasher::new();
     for (at, offset) in offsets.iter() {
-        if scope.may_ask_kafka_about(&at.topic) {
-            checksum.update(format!("{at}/{offset} ").as_bytes());
-        }
+        checksum.update(format!("{at}/{offset} ").as_bytes());
     }
     entity_tag(format_args!("{:08x}", checksum.finalize()))
 }
@@ -240,16 +231,12 @@ async fn describe(
         let topics = member.assignment.topics().keys();
         reading.topics.extend(topics.cloned());
     }
-    let mut offsets = monitor.committed_offsets(&id, &reading).await?;
-    is_partial |= !offsets
-        .topics()
-        .keys()
-        .all(|topic| scope.may_ask_kafka_about(topic));
-    offsets.retain(|at, _| scope.may_ask_kafka_about(&at.topic));
+    let (mut offsets, hides_offsets) = scope.offsets(&id).await?;
+    is_partial |= hides_offsets;
     if reading.topics.is_empty() {
         reading.topics = offsets.topics().keys().cloned().collect();
     }
-    let etag = group_etag(scope, &offsets);
+    let etag = group_etag(&offsets);
     let partitions = monitor.group_partitions(&id, &reading).await?;
     let shown = HashSet::<_>::from_iter(partitions.iter().map(|it| (&it.topic, it.partition)));
     offsets.retain(|at, _| !shown.contains(&(&at.topic, at.partition.get())));

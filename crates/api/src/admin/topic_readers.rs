@@ -38,9 +38,7 @@ async fn find(
     scope: &Scope,
     topic: &TopicName,
 ) -> Result<TopicReaders, String> {
-    if topic.is_reserved() || !scope.may_ask_kafka_about(topic) {
-        return Err("you may not read this topic".to_owned());
-    }
+    scope.refuse_hidden_records(topic)?;
     let admin = Admin {
         deadline: Deadline::after(MAX_TIME).min(request.times().work_deadline),
         ..request.admin()

@@ -4,6 +4,7 @@ use sluice_api_types::topics::ListedTopic;
 use tokio::time::timeout_at;
 
 use super::{IsoTime, default_group};
+use crate::admin::scope::lists;
 use crate::prelude::*;
 
 operation! {
@@ -123,15 +124,8 @@ operation! {
 }
 
 async fn topics(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
-    let deadline = request.times().work_deadline;
-    let caller = request.caller();
-    let kafka = &request.state().kafka;
-    let identity = caller.kafka_identity();
-    let topics = kafka.list_topics(&identity, deadline).await?;
-    let visible = topics
-        .iter()
-        .filter(|(name, _)| !name.is_internal() && !caller.rules_hide_topic(name));
-    let listed = visible.map(|(name, partitions)| ListedTopic {
+    let topics = lists::topics(request).await?;
+    let listed = topics.iter().map(|(name, partitions)| ListedTopic {
         group_id: default_group(name).ok().map(ApiGroupId),
         partitions: *partitions,
         topic: ApiTopicName(name.clone()),

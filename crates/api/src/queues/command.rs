@@ -50,11 +50,7 @@ pub(super) struct WorkersOrManagers;
 
 impl Senders for WorkersOrManagers {
     fn access(name: &QueueName, caller: &Caller) -> QueueAccess {
-        if caller.rules_refuse(&QueueAccess::Manage.rights(name, [])) {
-            QueueAccess::Work
-        } else {
-            QueueAccess::Manage
-        }
+        QueueAccess::work_or_manage(caller, name)
     }
 }
 

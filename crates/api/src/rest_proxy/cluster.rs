@@ -7,8 +7,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use sluice_kafka::admin::{ClusterMetadata, MetadataScope, PartitionMetadata};
 
 use super::errors::not_found;
-use super::input::{Path, is_listed, parameter};
+use super::input::{Path, parameter};
 use super::instances::RESERVED;
+use crate::admin::scope::lists;
 use crate::prelude::*;
 
 /// The cluster of a request, with the links to its parts.
@@ -47,7 +48,7 @@ impl<'a> Cluster<'a> {
         request: &'a RequestContext,
         scope: MetadataScope,
     ) -> Result<Self, Problem> {
-        let metadata = request.admin().metadata(scope).await?;
+        let metadata = lists::metadata(request, scope).await?;
         if parameter::<String>(request, "cluster")?.is_some_and(|id| id != metadata.cluster_id) {
             return Err(not_found("cluster: GET /v3/clusters has its id"));
         }
@@ -69,12 +70,7 @@ impl<'a> Cluster<'a> {
         if let Some(topic) = &path.topic {
             return Self::find(request, MetadataScope::Topic(topic.clone())).await;
         }
-        let mut cluster = Self::find(request, MetadataScope::AllTopics).await?;
-        cluster
-            .metadata
-            .topics
-            .retain(|name, _| is_listed(request, name));
-        Ok(cluster)
+        Self::find(request, MetadataScope::AllTopics).await
     }
 
     /// Returns the broker that the path names, if it names one.

@@ -14,6 +14,7 @@ use sluice_types::{Offsets, RestInstance, RestServer};
 use super::errors::{Numbered, REFUSED, illegal_state};
 use super::input::{Position, offsets_of, read};
 use super::instances::{ToInstance, is_assigned, read_partitions, settings_of};
+use crate::admin::scope::lists::readable_commits;
 use crate::prelude::*;
 
 /// The offsets of a commit. `partitions` is the form of Redpanda's proxy.
@@ -123,9 +124,10 @@ async fn not_held(session: &LocalSession, mut offsets: Offsets) -> Result<Offset
 /// Returns the group's commits in the partitions of `sent` that the caller may know of.
 async fn stored_offsets(here: &Here<'_, ToInstance>, sent: &Offsets) -> Result<Offsets, Problem> {
     let group = here.target.handle().spec().group_id.clone();
-    let partitions = sent.iter().map(|(at, _)| at);
-    let visible = partitions.filter(|at| is_visible(here, at)).collect();
-    let stored = admin_of(here).committed(group, Some(visible)).await?;
+    let caller = here.call.caller();
+    let partitions = Some(sent.partitions());
+    let stored =
+        readable_commits(here.node, caller, group, partitions, here.call.deadline()).await?;
     Ok(stored.map(|_, (offset, _)| *offset))
 }
 
@@ -237,10 +239,6 @@ fn admin_of<'a>(here: &Here<'a, ToInstance>) -> Admin<'a> {
     }
 }
 
-fn is_visible(here: &Here<'_, ToInstance>, at: &TopicPartition) -> bool {
-    !at.topic.is_reserved() && !here.call.caller().rules_hide_records(&at.topic)
-}
-
 pub(super) async fn committed(request: &mut RequestContext) -> Result<Reply, Problem> {
     let to = ToInstance::in_path(request)?;
     let named = read_partitions(request).await?;
@@ -260,9 +258,10 @@ impl OwnerCall for GetCommitted {
 
     async fn run(&self, here: Here<'_, ToInstance>) -> Result<Self::Output, Problem> {
         let group = here.target.handle().spec().group_id.clone();
-        let committed = admin_of(&here).committed(group, None).await?;
-        let visible = self.0.iter().filter(|at| is_visible(&here, at));
-        let offsets = visible.filter_map(|at| {
+        let caller = here.call.caller();
+        let committed =
+            readable_commits(here.node, caller, group, None, here.call.deadline()).await?;
+        let offsets = self.0.iter().filter_map(|at| {
             let (offset, metadata) = committed.get(&at)?;
             Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
         });

@@ -16,6 +16,7 @@ use sluice_http::input::json::error_reason;
 use sluice_types::{GroupAcl, Offsets};
 
 use super::errors::Numbered;
+use crate::admin::scope::HiddenTopics;
 use crate::prelude::*;
 
 const VENDOR: &str = "application/vnd.kafka.";
@@ -162,8 +163,7 @@ pub(super) struct Path {
     pub(super) topic: Option<TopicName>,
     pub(super) partition: Option<Partition>,
     pub(super) group: Option<GroupId>,
-    /// Whether the caller may neither read nor write the topic.
-    is_hidden: bool,
+    hidden: HiddenTopics,
 }
 
 impl Input for Path {
@@ -171,10 +171,8 @@ impl Input for Path {
         request.read_json().await?;
         let has_topic = !request.path_param("topic").is_empty();
         let topic = has_topic.then(|| request.path_topic()).transpose()?;
-        let is_hidden =
-            |topic: &TopicName| topic.is_reserved() || request.caller().rules_hide_topic(topic);
         Ok(Self {
-            is_hidden: topic.as_ref().is_some_and(is_hidden),
+            hidden: HiddenTopics::for_description(request.caller(), topic.as_ref()),
             topic,
             partition: path_partition(request)?,
             group: parameter(request, "group")?,
@@ -182,18 +180,12 @@ impl Input for Path {
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            read: self.topic.iter().filter(|_| self.is_hidden).collect(),
+        self.hidden.add_to(RequiredRights {
             group: self.group.as_ref(),
             group_acl: GroupAcl::Describe,
             ..RequiredRights::default()
-        }
+        })
     }
-}
-
-/// Returns whether the caller gets this topic in lists.
-pub(super) fn is_listed(request: &RequestContext, topic: &TopicName) -> bool {
-    !topic.is_internal() && !request.caller().rules_hide_topic(topic)
 }
 
 /// Reads a body. None is the same as `{}`.

@@ -516,7 +516,12 @@ impl OwnerCall for Assign {
             filter: Some(&current.options.filter),
             ..self.required_rights(here.to)
         };
-        if here.call.caller().rules_refuse(&applied) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it only decides whether the filter must change"
+        )]
+        let rules = here.call.caller().rules_only();
+        if rules.refuse(&applied) {
             // The session is opened again with the filter for these topics, and is found again.
             let mut spec = Arc::unwrap_or_clone(handle.spec());
             spec.options.filter = self.filter.clone();

@@ -4,7 +4,8 @@ use sluice_kafka::admin::{MetadataScope, PartitionMetadata};
 use sluice_kafka::client::require_all;
 
 use super::errors::Numbered;
-use super::input::{Path, is_listed, no_partition};
+use super::input::{Path, no_partition};
+use crate::admin::scope::lists;
 use crate::prelude::*;
 
 /// It is public, so it reads no body.
@@ -19,13 +20,8 @@ pub(super) async fn brokers(request: &RequestContext, _: Path) -> Result<Reply, 
 }
 
 pub(super) async fn topics(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
-    let admin = request.admin();
-    let topics = admin
-        .kafka
-        .list_topics(&admin.identity, admin.deadline)
-        .await?;
-    let listed = topics.keys().filter(|topic| is_listed(request, topic));
-    Reply::json(&listed.collect::<Vec<_>>())
+    let topics = lists::topics(request).await?;
+    Reply::json(&Vec::from_iter(topics.keys()))
 }
 
 /// Returns the partitions of the topic in the path, or the one that it names.

@@ -7,8 +7,8 @@ use sluice_kafka::client::require_all;
 
 use super::cluster::{Cluster, encoded, is_named};
 use super::errors::not_found;
-use super::input::{Path, is_listed, query_parameter};
-use crate::admin::scope::Scope;
+use super::input::{Path, query_parameter};
+use crate::admin::scope::{Scope, lists};
 use crate::prelude::*;
 
 pub(super) async fn clusters(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
@@ -100,17 +100,11 @@ pub(super) async fn partitions(request: &RequestContext, path: Path) -> Result<R
 
 pub(super) async fn groups(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
     let cluster = Cluster::find(request, MetadataScope::NoTopics).await?;
-    let mut ids = match path.group {
+    let ids = match path.group {
+        Some(group) if request.is_reserved_group(&group) => Vec::new(),
         Some(group) => vec![group],
-        None => request.admin().list_groups().await?,
+        None => lists::groups(request).await?,
     };
-    ids.retain(|id| {
-        let required = RequiredRights {
-            group: Some(id),
-            ..RequiredRights::default()
-        };
-        !request.caller().rules_refuse(&required) && !request.is_reserved_group(id)
-    });
     let groups = request.admin().describe_groups(ids).await?;
     let items =
         groups.iter().map(|group| {
@@ -196,7 +190,7 @@ pub(super) async fn assignments(request: &RequestContext, path: Path) -> Result<
         encoded(&member.member_id)
     );
     let partitions = member.partitions.iter().filter(|at| {
-        is_listed(request, &at.topic)
+        !at.topic.is_internal()
             && is_named(request, "topic", &at.topic)
             && is_named(request, "partition", at.partition)
     });
@@ -228,13 +222,10 @@ async fn find_lags(
 ) -> Result<Vec<Value>, Problem> {
     let request = cluster.request;
     let admin = cluster.request.admin();
-    let mut committed = admin
-        .committed(path.group.clone().ok_or_else(|| not_found("group"))?, None)
-        .await?;
+    let id = path.group.clone().ok_or_else(|| not_found("group"))?;
+    let mut committed = lists::commits(request, id).await?;
     committed.retain(|at: &TopicPartition, _| {
-        is_listed(request, &at.topic)
-            && is_named(request, "topic", &at.topic)
-            && is_named(request, "partition", at.partition)
+        is_named(request, "topic", &at.topic) && is_named(request, "partition", at.partition)
     });
     let partitions = committed.partitions();
     let bounds = require_all(admin.bounds(partitions.clone()).await?, &partitions)?;

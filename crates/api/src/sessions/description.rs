@@ -14,7 +14,7 @@ use sluice_types::{AdminRight, GroupAcl};
 
 use super::READ_ERRORS;
 use super::recipients::{SessionEntry, SessionToDelete};
-use crate::admin::scope::rules_show;
+use crate::admin::scope::recheck_session_to_end;
 use crate::precondition::{Precondition, entity_tag, precondition_failed};
 use crate::prelude::*;
 
@@ -112,11 +112,8 @@ impl OwnerCall for Delete {
     }
 
     async fn run(&self, here: Here<'_, SessionToDelete>) -> Result<Self::Output, Problem> {
-        // The session may have changed its topics since the entry node has checked it.
-        if matches!(here.to, SessionToDelete::OfTeam(_))
-            && !rules_show(here.call.caller(), &RecentSession::of(here.target))
-        {
-            return Err(Error::ConsumerNotFound.into());
+        if matches!(here.to, SessionToDelete::OfTeam(_)) {
+            recheck_session_to_end(here.call.caller(), &RecentSession::of(here.target))?;
         }
         let user = here.target.spec.kafka_user.as_ref();
         if matches!(here.to, SessionToDelete::Own(_)) && here.call.caller().is_other_login(user) {

@@ -216,12 +216,13 @@ impl Applicant<'_> {
     }
 
     /// Tells the monitor which group or queue gets no records because of a rate limit.
+    #[expect(clippy::disallowed_methods, reason = "it shows the caller nothing")]
     fn note_throttling(&self) {
         let Some(principal) = self.caller.principal() else {
             return;
         };
         // Otherwise, anybody could raise the alert for the queue of another team.
-        if self.caller.rules_refuse(self.required) {
+        if self.caller.rules_only().refuse(self.required) {
             return;
         }
         let named = self.required.group.cloned();

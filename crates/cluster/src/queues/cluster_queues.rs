@@ -397,11 +397,16 @@ struct QueueWorker {
 }
 
 impl WorkerRights for QueueWorker {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it only takes messages away from a worker"
+    )]
     fn can_finish(&self, spec: &QueueSpec) -> bool {
         let rules = self.rules.borrow().clone();
         let caller = Caller::of_sender(rules.as_deref(), Some(self.sender.clone()));
         caller.is_some_and(|it| {
-            !it.rules_refuse(&QueueAccess::Work.rights(&self.queue, &spec.topics))
+            !it.rules_only()
+                .refuse(&QueueAccess::Work.rights(&self.queue, &spec.topics))
         })
     }
 }

@@ -64,6 +64,28 @@ impl QueueAccess {
         }
         rights
     }
+
+    /// Returns the access that a request must be checked for if either of the two is enough.
+    pub fn work_or_manage(caller: &Caller, name: &QueueName) -> Self {
+        if Self::Manage.is_refused(caller, name, []) {
+            Self::Work
+        } else {
+            Self::Manage
+        }
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the checks of this file also ask Kafka"
+    )]
+    fn is_refused<'a>(
+        self,
+        caller: &Caller,
+        name: &'a QueueName,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+    ) -> bool {
+        caller.rules_only().refuse(&self.rights(name, topics))
+    }
 }
 
 /// Returns the rights that are needed to give a queue these topics and this dead-letter topic.
@@ -122,7 +144,7 @@ impl ClusterQueues {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<bool, Error> {
-        if caller.rules_refuse(&QueueAccess::View.rights(name, [])) {
+        if QueueAccess::View.is_refused(caller, name, []) {
             return Ok(false);
         }
         let Some(user) = caller.kafka_user() else {
@@ -168,8 +190,7 @@ impl ClusterQueues {
         let Some(KnownQueue { spec, .. }) = self.lookup(name) else {
             return Ok(false);
         };
-        let is_refused =
-            |access: QueueAccess| caller.rules_refuse(&access.rights(name, &spec.topics));
+        let is_refused = |access: QueueAccess| access.is_refused(caller, name, &spec.topics);
         if is_refused(QueueAccess::Work) && is_refused(QueueAccess::Manage) {
             return Ok(false);
         }

@@ -124,7 +124,12 @@ impl<'a> TopicLookup<'a> {
             }
             TopicSelector::Pattern(pattern) => self.matched(pattern, deadline).await?,
         };
-        selected.retain(|topic| !caller.rules_hide_records(topic));
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the client or Kafka has named these topics"
+        )]
+        let rules = caller.rules_only();
+        selected.retain(|topic| !rules.hide_records(topic));
         // A client that names a topic is told that it may not read it.
         if let TopicSelector::Pattern(_) = selector {
             left_out.unreadable = self.unreadable(&selected, deadline).await?;

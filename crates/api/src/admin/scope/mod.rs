@@ -13,12 +13,15 @@
 //! the sessions with the same user, those of other users that `acls.rs` allows, and the queues that Kafka
 //! lets its user describe. Where something is hidden in one of its groups, it learns that much.
 //!
+//! No handler can ask the rules alone whether to show a name. `lists.rs` gives it what Kafka lists.
+//!
 //! This file selects the rows, before they are counted or paged. `topics.rs` decides about the topics that
 //! a row names, `kinds.rs` says which kinds of alerts and events a team can get, and `redact.rs` which
 //! fields. These two list everything, so a new kind or field does not compile until somebody has decided about it.
 
 mod acls;
 mod kinds;
+pub(crate) mod lists;
 mod redact;
 mod topics;
 
@@ -26,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access_rules::Caller;
+use sluice_access_rules::{Caller, RulesOnly};
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_cluster::sessions::Error;
 use sluice_kafka::AclOperation;
@@ -43,6 +46,7 @@ use kinds::Subject;
 pub(crate) use redact::Redact;
 use sluice_api_types::admin::{Alert, Event, GroupReading, Severity};
 use sluice_api_types::queues::Worker;
+pub(crate) use topics::HiddenTopics;
 use topics::TopicAcls;
 
 /// How long Kafka may take to say what a user may see.
@@ -103,6 +107,14 @@ async fn serve_in_scope<I: Input, T: Redact + Serialize>(
     .await
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the checks of this module also ask Kafka"
+)]
+fn rules(caller: &Caller) -> RulesOnly<'_> {
+    caller.rules_only()
+}
+
 fn owns_session(team: &Caller, session: &RecentSession) -> bool {
     team.owns(
         session.principal.as_ref(),
@@ -117,7 +129,7 @@ fn owns_event(team: &Caller, event: &Event) -> bool {
 }
 
 /// Returns whether the access rules let a team see a session, and therefore end it and reset its offsets.
-pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
+fn rules_show(team: &Caller, session: &RecentSession) -> bool {
     if owns_session(team, session) {
         return true;
     }
@@ -130,7 +142,20 @@ pub(crate) fn rules_show(team: &Caller, session: &RecentSession) -> bool {
         read: session.reading.topics.iter().collect(),
         ..RequiredRights::default()
     };
-    !team.rules_refuse(&required)
+    !rules(team).refuse(&required)
+}
+
+/// Repeats the rules' part of [`Scope::session_to_end`] on the owner, because the session may have changed
+/// its topics since.
+///
+/// # Errors
+/// If they now hide it.
+pub(crate) fn recheck_session_to_end(team: &Caller, session: &RecentSession) -> Result<(), Error> {
+    if rules_show(team, session) {
+        Ok(())
+    } else {
+        Err(Error::ConsumerNotFound)
+    }
 }
 
 /// Returns whether Kafka's ACLs also decide if a team sees a session: it runs as another Kafka user.
@@ -143,7 +168,7 @@ fn needs_acls(team: &Caller, session: &RecentSession) -> bool {
 fn team_sees_native(team: &Caller, assignment: &Partitions) -> bool {
     assignment
         .iter()
-        .any(|at| !team.rules_refuse_reading(&at.topic))
+        .any(|at| !rules(team).refuse_reading(&at.topic))
 }
 
 impl Scope {
@@ -267,7 +292,7 @@ impl Scope {
     /// Returns whether the caller may ask about a group. What it then sees depends on the sessions.
     fn may_use_group(&self, group: &GroupId) -> bool {
         self.team.as_ref().is_none_or(|team| {
-            !team.rules_refuse(&group_right(group)) && !self.state.guarded.is_reserved_group(group)
+            !rules(team).refuse(&group_right(group)) && !self.state.guarded.is_reserved_group(group)
         })
     }
 
@@ -607,7 +632,7 @@ impl Scope {
             return true;
         };
         match (&event.queue, &event.group_id) {
-            (Some(queue), _) => !team.rules_refuse(&QueueAccess::View.rights(queue, [])),
+            (Some(queue), _) => !rules(team).refuse(&QueueAccess::View.rights(queue, [])),
             (None, Some(group)) => {
                 self.is_principal(event.principal.as_ref()) || self.may_use_group(group)
             }

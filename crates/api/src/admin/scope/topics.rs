@@ -4,11 +4,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use sluice_access_rules::Caller;
 use sluice_kafka::AclOperation;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_runtime::Deadline;
 
-use super::{ACL_TIMEOUT, Scope};
+use super::{ACL_TIMEOUT, Scope, rules};
 use crate::prelude::*;
 
 /// What Kafka's ACLs let a user do with a topic. Only Kafka's response in this file creates one.
@@ -23,19 +24,65 @@ enum TopicAcl {
 #[derive(Default)]
 pub(super) struct TopicAcls(RefCell<BTreeMap<TopicName, TopicAcl>>);
 
+/// The topics that a request names and the rules hide. They serve only to have it refused.
+pub(crate) struct HiddenTopics(Vec<TopicName>);
+
+impl HiddenTopics {
+    /// For a request that describes a topic, for which any right to it is enough.
+    pub(crate) fn for_description(caller: &Caller, topic: Option<&TopicName>) -> Self {
+        let hidden = topic.filter(|it| it.is_reserved() || rules(caller).hide_topic(it));
+        Self(hidden.into_iter().cloned().collect())
+    }
+
+    /// For a request that counts records, for which the right to read some of them is enough.
+    pub(crate) fn for_lag<'a>(scope: &Scope, topics: impl Iterator<Item = &'a TopicName>) -> Self {
+        let hidden = topics.filter(|it| !scope.may_ask_kafka_about(it));
+        Self(hidden.cloned().collect())
+    }
+
+    /// Returns `other` with the right to read these topics, which the caller lacks.
+    pub(crate) fn add_to<'a>(&'a self, mut other: RequiredRights<'a>) -> RequiredRights<'a> {
+        other.read.extend(&self.0);
+        other
+    }
+}
+
 impl Scope {
     /// Returns whether a topic may go into a request that Kafka gets from the caller's user, or may be
     /// shown from the response to one.
-    pub(crate) fn may_ask_kafka_about(&self, topic: &TopicName) -> bool {
+    pub(super) fn may_ask_kafka_about(&self, topic: &TopicName) -> bool {
         let team = self.team.as_ref();
-        team.is_none_or(|team| !team.rules_hide_records(topic))
+        team.is_none_or(|team| !rules(team).hide_records(topic))
+    }
+
+    /// # Errors
+    /// A text for the response, if the rules hide all records of the topic that the request names.
+    pub(crate) fn refuse_hidden_records(&self, topic: &TopicName) -> Result<(), String> {
+        if topic.is_reserved() || !self.may_ask_kafka_about(topic) {
+            return Err("you may not read this topic".to_owned());
+        }
+        Ok(())
     }
 
     /// # Errors
     /// If Kafka is reachable, but cannot check the ACLs of the team's Kafka user.
-    pub(crate) async fn may_describe_all(&self, topics: Vec<&TopicName>) -> Result<bool, Problem> {
+    pub(super) async fn may_describe_all(&self, topics: Vec<&TopicName>) -> Result<bool, Problem> {
         self.ask_about(&topics).await?;
         Ok(topics.iter().all(|topic| self.may_describe(topic)))
+    }
+
+    /// Returns whether a caller may delete a group's offsets in these topics. The rules must allow reading,
+    /// also on the admin port. For its Kafka user, `Describe` is enough.
+    ///
+    /// # Errors
+    /// Those of [`may_describe_all`](Self::may_describe_all).
+    pub(crate) async fn may_delete_offsets(
+        &self,
+        caller: &Caller,
+        topics: Vec<&TopicName>,
+    ) -> Result<bool, Problem> {
+        let is_refused = topics.iter().any(|it| rules(caller).refuse_reading(it));
+        Ok(!is_refused && self.may_describe_all(topics).await?)
     }
 
     /// Returns whether a caller that sees a queue may know that it has had these topics. Its description
@@ -87,9 +134,9 @@ impl Scope {
             return true;
         };
         let rules_refuse = if needed == TopicAcl::Read {
-            team.rules_refuse_reading(topic)
+            rules(team).refuse_reading(topic)
         } else {
-            team.rules_hide_topic(topic)
+            rules(team).hide_topic(topic)
         };
         let known = self.topic_acls.0.borrow().get(topic).copied();
         let kafka_allows = team.kafka_user().is_none() || known.is_some_and(|it| it >= needed);

@@ -30,49 +30,51 @@ pub struct WhoamiResponse {
     #[schema(value_type = Vec<String>)]
     pub deny: BTreeSet<String>,
     /// The consumer groups that it may use, and the queues on whose messages it may work.
-    #[schema(value_type = Vec<String>)]
-    pub groups: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub groups: Option<BTreeSet<String>>,
     /// `true` if Kafka's ACLs decide what it may do, because it has a Kafka login or a role with its own
-    /// Kafka user. The lists then show only what the access rules leave to them. Otherwise absent.
+    /// Kafka user. Its rights to topics, groups and queues are then `null`, or empty if the access rules
+    /// allow none. Otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub kafka_acls_decide: bool,
     pub limits: PrincipalLimits,
     /// The queues that it may create, change and delete.
-    #[schema(value_type = Vec<String>)]
-    pub manage_queues: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub manage_queues: Option<BTreeSet<String>>,
     /// The topics that it may create, change and delete.
-    #[schema(value_type = Vec<String>)]
-    pub manage_topics: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub manage_topics: Option<BTreeSet<String>>,
     pub port: ApiPort,
     /// The name of the principal; `null` without access control.
     #[schema(required)]
     pub principal: Option<String>,
     /// The queues whose messages it may have sent to a URL.
-    #[schema(value_type = Vec<String>)]
-    pub push_queues: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub push_queues: Option<BTreeSet<String>>,
     /// The topics that it may read.
-    #[schema(value_type = Vec<String>)]
-    pub read: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub read: Option<BTreeSet<String>>,
     /// The topics of which it may read only some records.
-    pub read_where: Vec<FilteredTopics>,
+    #[schema(required)]
+    pub read_where: Option<Vec<FilteredTopics>>,
     /// The subjects under which it may register schemas.
     #[schema(value_type = Vec<String>)]
     pub register_schemas: BTreeSet<String>,
     /// The roles of the principal that the access file defines.
     pub roles: Vec<String>,
     /// The settings that it may give any value in the topics that it manages.
-    #[schema(value_type = Vec<String>)]
-    pub topic_configs: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub topic_configs: Option<BTreeSet<String>>,
     /// The queues that it may describe, besides those that it may manage.
-    #[schema(value_type = Vec<String>)]
-    pub view_queues: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub view_queues: Option<BTreeSet<String>>,
     /// The subjects whose schemas it may look up, besides those of `register_schemas`.
     #[schema(value_type = Vec<String>)]
     pub view_schemas: BTreeSet<String>,
     /// The topics to which it may write.
-    #[schema(value_type = Vec<String>)]
-    pub write: BTreeSet<String>,
+    #[schema(required, value_type = Option<Vec<String>>)]
+    pub write: Option<BTreeSet<String>>,
 }
 
 /// Topics of which a principal may read the records that match a filter.

@@ -20,7 +20,7 @@ operation! {
     /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `push_queues`, `view_schemas`, `register_schemas`,
     /// `manage_topics`, `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
     /// begin like this. Without access control, `principal` is `null`, and everything is allowed.
-    /// With `kafka_acls_decide`, a request also needs Kafka's ACLs, so `*` does not mean everything.
+    /// A list is `null` if Kafka's ACLs decide.
     WHOAMI: GET "/api/whoami" => serve_here(whoami),
     access: OwnIdentity,
     errors: &[],
@@ -41,12 +41,16 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         Some(rights) => sorted_texts(rights.patterns(list)),
         None => BTreeSet::from_iter(has_all_without_rules.then(|| "*".to_owned())),
     };
+    let kafka_acls_decide = caller.kafka_user().is_some();
+    // Kafka can refuse any entry, so only an empty list is sure then.
+    let if_sure = |list: BTreeSet<String>| (!kafka_acls_decide || list.is_empty()).then_some(list);
     let admin = rights.map_or(Some(AdminRight::Write), Rights::admin);
     let filters = rights.into_iter().flat_map(|rights| rights.read_where());
     let read_where = filters.map(|(topics, filter)| FilteredTopics {
         filter: ApiFilter(filter.clone()),
         topics: sorted_texts(topics),
     });
+    let read_where = Vec::from_iter(read_where);
     let roles = principal.iter().flat_map(|it| state.access.role_names(it));
     let manages_topics = state.config.access.anyone_manages_topics;
     let bounds = caller.topic_bounds();
@@ -59,27 +63,27 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         admin: admin.map(ApiAdminRight),
         credential: caller.credential().map(ApiCredentialKind),
         deny: listed(|role| &role.deny, false),
-        groups: listed(|role| &role.groups, true),
-        kafka_acls_decide: caller.kafka_user().is_some(),
+        groups: if_sure(listed(|role| &role.groups, true)),
+        kafka_acls_decide,
         limits: PrincipalLimits {
             max_partitions: bounds.map(|it| it.max_partitions),
             produce_bytes_per_second: rights.and_then(Rights::produce_rate).map(Rate::per_second),
             requests_per_second: rights.and_then(Rights::request_rate).map(Rate::per_second),
             sessions: rights.and_then(Rights::max_sessions),
         },
-        manage_queues: listed(|role| &role.manage_queues, true),
-        manage_topics: listed(|role| &role.manage_topics, manages_topics),
+        manage_queues: if_sure(listed(|role| &role.manage_queues, true)),
+        manage_topics: if_sure(listed(|role| &role.manage_topics, manages_topics)),
         port: ApiPort(request.port()),
         principal: principal.map(|it| it.name.to_string()),
-        push_queues: listed(|role| &role.push_queues, true),
-        read: listed(|role| &role.read, true),
-        read_where: read_where.collect(),
+        push_queues: if_sure(listed(|role| &role.push_queues, true)),
+        read: if_sure(listed(|role| &role.read, true)),
+        read_where: (!kafka_acls_decide || read_where.is_empty()).then_some(read_where),
         register_schemas: listed(|role| &role.register_schemas, true),
         roles: roles.map(|role| role.to_string()).collect(),
-        topic_configs,
-        view_queues: listed(|role| &role.view_queues, true),
+        topic_configs: if_sure(topic_configs),
+        view_queues: if_sure(listed(|role| &role.view_queues, true)),
         view_schemas: listed(|role| &role.view_schemas, true),
-        write: listed(|role| &role.write, true),
+        write: if_sure(listed(|role| &role.write, true)),
     })
 }
 

@@ -166,6 +166,9 @@ async fn a_login_needs_an_encrypted_connection_and_the_admin_port_needs_none() {
     assert_eq!(me["principal"], format!("kafka/{team}"));
     assert_eq!(me["credential"], "kafka_login");
     assert_eq!(me["kafka_acls_decide"], true);
+    assert_eq!(me["write"], json!(null));
+    assert_eq!(me["push_queues"], json!([]));
+    assert!(!me.text.contains('*'), "{}", me.text);
     let document = client
         .call(Method::GET, "/openapi.json", ())
         .await

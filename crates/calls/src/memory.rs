@@ -2,7 +2,7 @@
 //! `limits.produce_buffer_bytes`.
 //!
 //! If there is no memory for its body, an acknowledgement waits, and any other request is refused. An
-//! acknowledgement waits only once, for its whole body, so two of them never wait for each other.
+//! acknowledgement waits only once, for its whole body, so partly received bodies cannot block each other.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -234,7 +234,7 @@ impl IncomingCall<'_> {
         Ok(returned)
     }
 
-    /// Reads the arguments and the attached records. They count in the same budgets as a client's
+    /// Reads the arguments and the attached records. They count in this node's budgets, like a client's
     /// body, and stay with the other node unless they fit. A query has no `caller`, and no records.
     ///
     /// # Errors

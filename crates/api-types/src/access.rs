@@ -33,8 +33,8 @@ pub struct WhoamiResponse {
     #[schema(required, value_type = Option<Vec<String>>)]
     pub groups: Option<BTreeSet<String>>,
     /// `true` if Kafka's ACLs decide what it may do, because it has a Kafka login or a role with its own
-    /// Kafka user. Its rights to topics, groups and queues are then `null`, or empty if the access rules
-    /// allow none. Otherwise absent.
+    /// Kafka user. Otherwise absent. For a login, the rights to topics, groups and queues are `null`, or
+    /// empty if the access rules allow none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub kafka_acls_decide: bool,

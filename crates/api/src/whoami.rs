@@ -20,7 +20,7 @@ operation! {
     /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `push_queues`, `view_schemas`, `register_schemas`,
     /// `manage_topics`, `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
     /// begin like this. Without access control, `principal` is `null`, and everything is allowed.
-    /// A list is `null` if Kafka's ACLs decide.
+    /// With `kafka_acls_decide`, a request also needs Kafka's ACLs. A Kafka login gets `null` where they decide.
     WHOAMI: GET "/api/whoami" => serve_here(whoami),
     access: OwnIdentity,
     errors: &[],
@@ -41,9 +41,9 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         Some(rights) => sorted_texts(rights.patterns(list)),
         None => BTreeSet::from_iter(has_all_without_rules.then(|| "*".to_owned())),
     };
-    let kafka_acls_decide = caller.kafka_user().is_some();
-    // Kafka can refuse any entry, so only an empty list is sure then.
-    let if_sure = |list: BTreeSet<String>| (!kafka_acls_decide || list.is_empty()).then_some(list);
+    // The rules leave a login's rights to Kafka, so they are only sure of what they forbid.
+    let is_login = caller.has_kafka_login();
+    let if_sure = |list: BTreeSet<String>| (!is_login || list.is_empty()).then_some(list);
     let admin = rights.map_or(Some(AdminRight::Write), Rights::admin);
     let filters = rights.into_iter().flat_map(|rights| rights.read_where());
     let read_where = filters.map(|(topics, filter)| FilteredTopics {
@@ -64,7 +64,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         credential: caller.credential().map(ApiCredentialKind),
         deny: listed(|role| &role.deny, false),
         groups: if_sure(listed(|role| &role.groups, true)),
-        kafka_acls_decide,
+        kafka_acls_decide: caller.kafka_user().is_some(),
         limits: PrincipalLimits {
             max_partitions: bounds.map(|it| it.max_partitions),
             produce_bytes_per_second: rights.and_then(Rights::produce_rate).map(Rate::per_second),
@@ -77,7 +77,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         principal: principal.map(|it| it.name.to_string()),
         push_queues: if_sure(listed(|role| &role.push_queues, true)),
         read: if_sure(listed(|role| &role.read, true)),
-        read_where: (!kafka_acls_decide || read_where.is_empty()).then_some(read_where),
+        read_where: (!is_login || read_where.is_empty()).then_some(read_where),
         register_schemas: listed(|role| &role.register_schemas, true),
         roles: roles.map(|role| role.to_string()).collect(),
         topic_configs: if_sure(topic_configs),

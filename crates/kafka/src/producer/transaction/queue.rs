@@ -35,8 +35,10 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long the settings of the topics are used, and how long if they do not allow a request.
 const SETTINGS_MAX_AGE: Duration = Duration::from_secs(10);
 const DOUBTED_SETTINGS_MAX_AGE: Duration = Duration::from_secs(1);
-/// The longest wait for the next requests of the clients that a round has answered.
-const MAX_GATHERING_TIME: Duration = Duration::from_millis(10);
+/// The longest wait for the next requests of the clients that a round has answered: for all, and for
+/// one more.
+const MAX_GATHERING_TIME: Duration = Duration::from_millis(100);
+const MAX_GATHERING_PAUSE: Duration = Duration::from_millis(10);
 
 /// The part of a request that only the owner of the queue understands.
 pub(super) trait Task {
@@ -338,14 +340,16 @@ impl<T: Task> Queue<T> {
         }
     }
 
-    /// Waits a moment for the next requests of the clients that a round has `answered`. Otherwise the
-    /// clients form two groups, each of which waits for the other's round.
+    /// Waits for the next requests of the clients that a round has `answered`, while they keep coming.
+    /// Otherwise the clients form two groups, each of which waits for the other's round. The wait costs
+    /// little: Kafka refuses a transaction until it has completed the last, which takes a third of a round.
     pub(super) async fn gather(&mut self, answered: usize, round_time: Duration) {
         if answered == 0 {
             return;
         }
-        let until = Instant::now() + MAX_GATHERING_TIME.min(round_time / 4);
+        let end = Instant::now() + MAX_GATHERING_TIME.min(round_time / 2);
         for _ in 0..self.mailbox.len() + answered {
+            let until = end.min(Instant::now() + MAX_GATHERING_PAUSE);
             match timeout_at(until, self.mailbox.recv()).await {
                 Ok(Some(job)) => self.waiting.push_back(job),
                 Ok(None) | Err(_) => return,

@@ -13,6 +13,10 @@ const SEPARATORS = /[\s,:]*/y;
 const LITERAL = /[^\s,\]}]+/y;
 // Comparing codes is several times faster than comparing characters.
 const QUOTE = 0x22;
+const COMMA = 0x2c;
+const MINUS = 0x2d;
+const ZERO = 0x30;
+const NINE = 0x39;
 const BACKSLASH = 0x5c;
 const OPENING_BRACKET = 0x5b;
 const CLOSING_BRACKET = 0x5d;
@@ -23,7 +27,7 @@ export type Replacer = (this: Json, name: string, value: unknown) => unknown;
 
 /** A JSON text that `stringify` writes as it is. */
 export class RawJson {
-  constructor(public text: string) {}
+  constructor(readonly text: string) {}
 }
 
 let randomPlaceholder: string | undefined;
@@ -96,6 +100,57 @@ export function memberOf(text: string, name: string): string {
   return items.find((_, index) => index % 2 === 1 && items[index - 1] === `"${name}"`) ?? "null";
 }
 
+/** The name of a member, or the index of an item. */
+export type Step = string | number;
+
+/**
+ * Visits the numbers of a valid text that are `wanted`, each with the descendant of `root` for its place. A reviver of
+ * `JSON.parse` also gets their texts, but is many times slower.
+ */
+export function visitNumbers<Place extends { child(step: Step): Place }>(
+  json: string,
+  root: Place,
+  wanted: ReadonlySet<string>,
+  visit: (text: string, place: Place, start: number) => void,
+): void {
+  // The arrays and objects that are open. `index` is that of the current item or member.
+  const parents: { place: Place; isArray: boolean; index: number }[] = [];
+  // Where a number, an array or an object begins in an object, the last string is its name.
+  let startOfString = 0;
+
+  function currentPlace(): Place {
+    const parent = parents.at(-1);
+    return parent?.place.child(parent.isArray ? parent.index : stringAt(json, startOfString)) ?? root;
+  }
+
+  let end = 0;
+  while (end < json.length) {
+    const start = end;
+    const code = json.charCodeAt(end++);
+    if (code === QUOTE) {
+      startOfString = start;
+      end = endOfString(json, end);
+    } else if (code === COMMA) {
+      const parent = parents.at(-1);
+      if (parent) parent.index++;
+    } else if (code === OPENING_BRACE || code === OPENING_BRACKET) {
+      parents.push({ place: currentPlace(), isArray: code === OPENING_BRACKET, index: 0 });
+    } else if (code === CLOSING_BRACE || code === CLOSING_BRACKET) {
+      parents.pop();
+    } else if (code === MINUS || (code >= ZERO && code <= NINE)) {
+      end = endOf(LITERAL, json, start);
+      const text = json.slice(start, end);
+      if (wanted.has(text)) visit(text, currentPlace(), start);
+    }
+  }
+}
+
+/** `start` is at the opening quote. */
+function stringAt(json: string, start: number): string {
+  const text = json.slice(start, endOfString(json, start + 1));
+  return text.includes("\\") ? JSON.parse(text) : text.slice(1, -1);
+}
+
 function endOfItem(text: string, start: number): number {
   if (!'"[{'.includes(text.charAt(start))) return endOf(LITERAL, text, start);
   let depth = 0;
@@ -111,13 +166,15 @@ function endOfItem(text: string, start: number): number {
 
 /** `start` is behind the opening quote. */
 function endOfString(text: string, start: number): number {
-  let end = start;
-  while (end < text.length) {
-    const code = text.charCodeAt(end);
-    end += code === BACKSLASH ? 2 : 1;
-    if (code === QUOTE) break;
-  }
-  return end;
+  let quote = text.indexOf('"', start);
+  while (quote >= 0 && isEscaped(text, quote)) quote = text.indexOf('"', quote + 1);
+  return quote < 0 ? text.length : quote + 1;
+}
+
+function isEscaped(text: string, index: number): boolean {
+  let backslashes = 0;
+  while (text.charCodeAt(index - backslashes - 1) === BACKSLASH) backslashes++;
+  return backslashes % 2 === 1;
 }
 
 /** `pattern` must be sticky, and match at `start`. */

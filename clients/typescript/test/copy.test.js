@@ -98,6 +98,12 @@ describe("what was read", { concurrency: true }, () => {
     assert.equal(output[0].value, `{${same},"old":3.2,"id":9007199254740992,${added}}`);
   });
 
+  test("keeps the text of numbers among spaces, escapes and strings that look like numbers", async (t) => {
+    const text = String.raw`{"\u00e9" : [ 1.0, "x\\", "\", 1.0]", 1, -0, 1E2 ], "b": {"c": true, "\u00e9": 1}}`;
+    const { output } = await transformed(t, [text], ({ value }) => ({ value: { own: 1, ...value } }));
+    assert.equal(output[0].value, String.raw`{"own":1,"é":[1.0,"x\\","\", 1.0]",1,-0,1E2],"b":{"c":true,"é":1}}`);
+  });
+
   test("keeps its repeated headers as a dead letter", async (t) => {
     const { input, output } = await transformed(t, ["1"], () => assert.fail("a bad record"));
     assert.deepEqual(output[0].all_headers.slice(0, HEADERS.length), input[0].all_headers);

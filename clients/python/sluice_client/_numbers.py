@@ -7,17 +7,18 @@ a handler's own `1.0` must not become `1.000000000000000001`.
 
 import json
 import re
-from collections.abc import Callable, Hashable
-from typing import Any
+from collections import defaultdict
+from itertools import chain, repeat
 
 import msgspec
 
-# The names and indexes that lead to a number.
-Path = tuple[str | int, ...]
+# The texts that were read, by their value. `None` where numbers with the same value have different texts.
+Texts = dict[float, bytes | None]
 # Beyond this, every float is a whole number.
 MAX_EXACT = 2.0**53
 # It can also match within a string.
-NEGATIVE_ZERO = re.compile(rb"-0(?![^,\]}\s])")
+NEGATIVE_ZERO_PATTERN = re.compile(rb"-0(?![^,\]}\s])")
+NEGATIVE_ZERO = msgspec.Raw(b"-0")
 
 # The text of a float is the only `bytes` in the result.
 with_float_texts = msgspec.json.Decoder(float_hook=str.encode).decode
@@ -34,24 +35,18 @@ parse_usual = msgspec.json.Decoder(float_hook=refuse_unusual).decode
 
 def keep_number_texts(data: object, source: msgspec.Raw) -> object:
     """Returns `data`, or a copy with the texts from `source`."""
-    data = keep_negative_zeros(data, bytes(source))
-    if has_only_usual_floats(source):
+    text = bytes(source)
+    if NEGATIVE_ZERO_PATTERN.search(text):
+        # `-0` is parsed as the integer 0, and msgspec has no hook for integers.
+        read = json.loads(text, parse_float=str.encode, parse_int={"-0": NEGATIVE_ZERO}.get)
+    elif has_only_usual_floats(source):
         return data
-    # `None` where numbers with the same value have different texts.
-    texts: dict[Hashable, bytes | None] = {}
-
-    def remember(text: bytes, path: Path) -> None:
-        for clue in clues(float(text), path):
-            texts[clue] = text if texts.get(clue, text) == text else None
-
-    def restore(number: float, path: Path) -> object:
-        for clue in clues(number, path):
-            if text := texts.get(clue):
-                return msgspec.Raw(text)
-        return number
-
-    map_leaves(with_float_texts(source), bytes, remember)
-    return map_leaves(data, float, restore)
+    else:
+        read = with_float_texts(source)
+    numbers = Numbers()
+    outside_members: Texts = {}
+    numbers.remember(read, outside_members)
+    return numbers.restore(data, read, outside_members)
 
 
 def has_only_usual_floats(source: msgspec.Raw) -> bool:
@@ -63,33 +58,36 @@ def has_only_usual_floats(source: msgspec.Raw) -> bool:
     return True
 
 
-def keep_negative_zeros(data: object, source: bytes) -> object:
-    """Restores each `-0` that is still at its place. It is parsed as the integer 0, for which msgspec has no hook."""
-    if not NEGATIVE_ZERO.search(source):
-        return data
-    texts: dict[Path, bytes] = {}
+class Numbers:
+    """The texts of the floats that were read. In each method, `of_name` has those for the name of the nearest member."""
 
-    def remember(text: bytes, path: Path) -> None:
-        texts[path] = text
+    def __init__(self) -> None:
+        self._by_name: defaultdict[str, Texts] = defaultdict(dict)
+        self._anywhere: Texts = {}
 
-    def restore(number: int, path: Path) -> object:
-        is_unchanged = number == 0 and not isinstance(number, bool) and texts.get(path) == b"-0"
-        return msgspec.Raw(b"-0") if is_unchanged else number
+    def remember(self, read: object, of_name: Texts) -> None:
+        if isinstance(read, bytes):
+            number = float(read)
+            is_common = number.is_integer() and abs(number) < MAX_EXACT
+            for texts in (of_name,) if is_common else (of_name, self._anywhere):
+                texts[number] = read if texts.get(number, read) == read else None
+        elif isinstance(read, dict):
+            for name, member in read.items():
+                self.remember(member, self._by_name[name])
+        elif isinstance(read, list):
+            for item in read:
+                self.remember(item, of_name)
 
-    map_leaves(json.loads(source, parse_int=str.encode), bytes, remember)
-    return map_leaves(data, int, restore)
-
-
-def clues(number: float, path: Path) -> list[Hashable]:
-    """Returns what identifies a number, the most exact first."""
-    name = next((step for step in reversed(path) if isinstance(step, str)), None)
-    is_common = number.is_integer() and abs(number) < MAX_EXACT
-    return [(number, path), (number, name)] if is_common else [(number, path), (number, name), number]
-
-
-def map_leaves[Leaf](data: Any, kind: type[Leaf], change: Callable[[Leaf, Path], object], path: Path = ()) -> object:
-    if isinstance(data, dict):
-        return {name: map_leaves(member, kind, change, (*path, name)) for name, member in data.items()}
-    if isinstance(data, (list, tuple)):
-        return [map_leaves(item, kind, change, (*path, index)) for index, item in enumerate(data)]
-    return change(data, path) if isinstance(data, kind) else data
+    def restore(self, data: object, read: object, of_name: Texts) -> object:
+        """`read` is what the input has at the same place."""
+        if isinstance(data, float):
+            is_in_place = isinstance(read, bytes) and float(read) == data
+            text = read if is_in_place else of_name.get(data) or self._anywhere.get(data)
+            return msgspec.Raw(text) if isinstance(text, bytes) else data
+        if isinstance(data, dict):
+            members = read if isinstance(read, dict) else {}
+            return {name: self.restore(each, members.get(name), self._by_name[name]) for name, each in data.items()}
+        if isinstance(data, (list, tuple)):
+            items = chain(read if isinstance(read, list) else [], repeat(None))
+            return [self.restore(each, next(items), of_name) for each in data]
+        return NEGATIVE_ZERO if read is NEGATIVE_ZERO and data == 0 and data is not False else data

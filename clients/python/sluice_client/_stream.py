@@ -1,6 +1,7 @@
 """Follows topics without a group."""
 
 import asyncio
+import io
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from urllib.parse import quote
@@ -108,12 +109,18 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
 
 async def read(response: httpx2.Response) -> AsyncIterator[Batch]:
     """Yields the records that arrive together as one list, and each event by itself."""
-    rest = b""
+    # The pieces of the current line.
+    pieces: list[bytes] = []
     # `aiter_lines` would also split at characters within a JSON string, such as U+2028.
     async for chunk in response.aiter_bytes():
-        *lines, rest = (rest + chunk).split(b"\n")
         records: list[Received] = []
-        for line in lines:
+        # This finds the ends of long lines many times faster than `split`.
+        for piece in io.BytesIO(chunk):
+            pieces.append(piece)
+            if not piece.endswith(b"\n"):
+                break
+            line = b"".join(pieces)
+            pieces.clear()
             try:
                 records.append(parse_record(line))
             except msgspec.ValidationError:

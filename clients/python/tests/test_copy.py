@@ -78,3 +78,10 @@ def test_a_changed_record_keeps_the_text_of_its_other_numbers(node: Node, topic:
         '{"a":1.000000000000000001,"items":[{"p":2.50},{"p":2.5},-0,0],"old":3.2,"own":1.0,'
         '"renamed":0.1234567890123456789,"inner":{"a":1.000000000000000001}}'
     )
+
+
+def test_a_record_that_is_longer_than_a_chunk_of_the_stream_is_read_whole(node: Node, topic: str) -> None:
+    values = ["a", "é" * 100_000, "b"]
+    node.write(topic, values)
+    with Client(node.url) as client:
+        assert [record.value for record in read(client, topic)] == values

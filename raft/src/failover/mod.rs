@@ -214,6 +214,4 @@ fn current_incarnation<'a>(registry: &'a Registry, owner: &NodeId) -> Option<&'a
 }
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;

@@ -67,7 +67,7 @@ pub(crate) async fn find_unlisted(
             NeededAcl::topics(AclOperation::Describe, &topics)
         };
         let mut denial = match admin.missing_acl(acl).await {
-            Error::AccessDenied(denial) => format!("{denial}, or that does not exist"),
+            Error::AccessDenied(denial) => format!("{denial}, or it does not exist"),
             error => return Err(error),
         };
         if has_login(&group) {

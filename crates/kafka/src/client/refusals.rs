@@ -105,6 +105,12 @@ impl fmt::Display for NeededAcl {
     }
 }
 
+/// Returns the part of a name that ends with its principal. The next request can have another name, and
+/// an ACL on a shorter prefix would also cover the writers and keys of others.
+fn own_prefix(name: &str) -> String {
+    name.split_inclusive(':').take(3).collect()
+}
+
 impl fmt::Display for NeededResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -120,13 +126,12 @@ impl fmt::Display for NeededResource {
             Self::TopicOfQueue(queue) => write!(f, "a topic of the queue {queue}"),
             Self::TopicOfGroup(group) => write!(f, "a topic of the group {group}"),
             Self::Group(group) => write!(f, "the group {group}"),
-            // The next request can have another name, so an ACL for this one would not be enough.
             Self::WriterGroup(group) => {
-                let prefix = String::from_iter(group.split_inclusive(':').take(2));
+                let prefix = own_prefix(group);
                 write!(f, "the group {group} (use a prefix, such as {prefix})")
             }
             Self::TransactionalId(id) => {
-                let prefix = id.split(':').next().unwrap_or_default();
+                let prefix = own_prefix(id);
                 write!(
                     f,
                     "the transactional id {id} (use a prefix, such as {prefix})"
@@ -277,11 +282,11 @@ TrRhKPHF3If5bKp/prut1V8xUj65YQUUVuWF3gY=
     fn a_name_that_sluice_has_chosen_comes_with_its_prefix() {
         assert_eq!(
             NeededResource::WriterGroup("shop:writer:ann:w".to_owned()).to_string(),
-            "the group shop:writer:ann:w (use a prefix, such as shop:writer:)"
+            "the group shop:writer:ann:w (use a prefix, such as shop:writer:ann:)"
         );
         assert_eq!(
             NeededResource::TransactionalId("shop:writers:ann:3".to_owned()).to_string(),
-            "the transactional id shop:writers:ann:3 (use a prefix, such as shop)"
+            "the transactional id shop:writers:ann:3 (use a prefix, such as shop:writers:ann:)"
         );
     }
 }

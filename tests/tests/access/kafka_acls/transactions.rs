@@ -50,7 +50,7 @@ async fn each_missing_acl_is_named() {
     let writers = Resource::Topic("__sluice-writers");
     let groups = format!("{prefix}:writer:");
     let on_topic = "on the topic __sluice-writers";
-    let on_group = format!("on the group {groups}shop:w (use a prefix, such as {groups})");
+    let on_group = format!("on the group {groups}shop:w (use a prefix, such as {groups}shop:)");
     for (user, operation, resource, missing) in [
         (
             "bob",

@@ -65,7 +65,7 @@ async fn a_lag_is_measured_as_the_user_of_a_session_and_is_otherwise_not_known()
     }
     for ((team, _), kind) in teams.iter().zip(["topic", "group"]) {
         let missing = format!(
-            "the user {user} lacks the ACL Describe on the {kind} {team}, or that does not exist."
+            "the user {user} lacks the ACL Describe on the {kind} {team}, or it does not exist."
         );
         let alert = eventually(DEADLINE, "the lag is not known", async || {
             let alert = find("alerts", team).await;

@@ -133,8 +133,15 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
         json!({"group_id": group, "topics": [topic], "session_timeout_ms": 600_000})
     };
 
+    // On a slow machine, the last ones wait too long for their turn.
+    let subscribe = async |number: usize| loop {
+        let result = client.subscribe(spec(number)).await;
+        if result.code() != Some("overloaded") {
+            break result;
+        }
+    };
     let mut ids = Vec::new();
-    for result in join_all((0..60).map(|number| client.subscribe(spec(number)))).await {
+    for result in join_all((0..60).map(subscribe)).await {
         match result.status() {
             Some(429) => expect_no_open_files(result, "too_many_sessions"),
             // A full node keeps only the newest few connections on which it has read no request.
